@@ -280,12 +280,29 @@ impl<'a> Run<'a> {
         }
         removal::check(cluster, &removals.iter().map(|removal| removal.name.as_str()).collect::<Vec<_>>(), &drained)?;
         refuse(removals.iter().filter_map(|removal| removal.check_docker_volumes().err()))?;
-        for removal in removals.iter().filter(|removal| removal.is_live) {
-            removal.warn_of_host_paths(&self.hosts[plan.server])?;
-            removal.warn_of_unused_data(&self.hosts[plan.server]);
-            drain::check(&self.hosts[plan.server], &removal.name, self.prune.unwrap_or_default())?;
-        }
+        let server = &self.hosts[plan.server];
+        removals.iter().for_each(|removal| removal.warn_of_unused_data(server, cluster));
+        let live = || removals.iter().filter(|removal| removal.is_live);
+        live().try_for_each(|removal| removal.warn_of_host_paths(server))?;
+        self.check_drain(plan, &live().map(|removal| removal.name.as_str()).collect::<Vec<_>>())?;
         Ok(removals)
+    }
+
+    /// The nodes are checked together, so that none counts as room for another's Pods and claims.
+    fn check_drain(&self, plan: &Plan, nodes: &[&str]) -> Result<()> {
+        let (server, options) = (&self.hosts[plan.server], self.prune.unwrap_or_default());
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        match drain::check(server, nodes, options) {
+            // The new hosts join before the drain, which checks the claims again.
+            Err(error) if options.with_volumes && plan.steps.iter().any(Step::is_new) => {
+                drain::check(server, nodes, drain::Options { with_volumes: false, ..options })?;
+                warn(&format!("without the new hosts, {error:#}"));
+                Ok(())
+            }
+            checked => checked,
+        }
     }
 
     fn lines(&self, plan: &Plan) -> Vec<String> {
@@ -392,11 +409,18 @@ impl<'a> Run<'a> {
 
     fn remove(&self, plan: &Plan, removals: &[Removal]) -> Result<()> {
         let leaving: Vec<&str> = plan.removals.iter().map(|removal| removal.name.as_str()).collect();
-        removals.iter().try_for_each(|removal| {
-            let (options, timeout) = (self.prune.unwrap_or_default(), self.options.timeout.value);
-            let removed = removal.run(&self.hosts[plan.server], &leaving, options, timeout);
-            removed.with_context(|| format!("cannot remove node {}", removal.name))
-        })
+        let (server, options) = (&self.hosts[plan.server], self.prune.unwrap_or_default());
+        for (index, removal) in removals.iter().enumerate() {
+            // Nothing is to move to a node that is removed next.
+            let later = || removals[index + 1..].iter().filter(|it| it.is_live).map(|it| it.name.as_str());
+            let cordoned = later().try_for_each(|name| drain::cordon(server, name));
+            let removed = cordoned.and_then(|()| removal.run(server, &leaving, options, self.options.timeout.value));
+            if removed.is_err() {
+                later().for_each(|name| drain::uncordon_or_warn(server, name));
+            }
+            removed.with_context(|| format!("cannot remove node {}", removal.name))?;
+        }
+        Ok(())
     }
 
     fn restart(&self, plan: &Plan, Indexed { index, host }: Indexed<'_>) -> Result<()> {

@@ -35,15 +35,16 @@ pub struct Options {
 
 impl Options {
     /// The command line for the server's own `cox`, which may be older than this one.
-    fn command(self, server: &Host, node: &str, flag: &str) -> Result<String> {
-        let mut words = vec!["drain", node, "--ignore-daemonsets", flag];
+    fn command(self, server: &Host, nodes: &[&str], flag: &str) -> Result<String> {
+        let mut words = [&["drain"], nodes, &["--ignore-daemonsets", flag]].concat();
         if has_flag(server, "--surge")? {
             words.push("--surge");
             words.extend((self.with_volumes && moves_volumes(server)?).then_some(WITH_VOLUMES));
         } else {
             warn(&format!(
-                "node {node}: cox on {server} is too old to start replacements first, so apps without another ready \
-                 replica will be down"
+                "node {}: cox on {server} is too old to start replacements first, so apps without another ready \
+                 replica will be down",
+                nodes.join(", ")
             ));
         }
         words.extend(self.force.then_some("--force"));
@@ -61,25 +62,27 @@ fn has_flag(server: &Host, flag: &str) -> Result<bool> {
     Ok(server.cox(&["drain", "--help"])?.contains(flag))
 }
 
-/// Warns of the apps that a drain would take down, and fails if the node has Pods that `options` do not allow to evict,
+/// Warns of the apps that a drain would take down, and fails if a node has Pods that `options` do not allow to evict,
 /// or a claim that must move and fits no other node. It changes nothing.
-pub fn check(server: &Host, node: &str, options: Options) -> Result<()> {
-    let output = server.ssh.output(&options.command(server, node, "--dry-run=client")?, TIMEOUT);
+pub fn check(server: &Host, nodes: &[&str], options: Options) -> Result<()> {
+    let output = server.ssh.output(&options.command(server, nodes, "--dry-run=client")?, TIMEOUT);
     let output = output.with_context(|| server.to_string());
-    output.and_then(|output| finish(node, output)).map_err(|error| summary(node, &error))
+    output.and_then(|output| finish(&nodes.join(", "), output)).map_err(|error| summary(nodes, &error))
+}
+
+/// Makes the node unschedulable, in a way that [`uncordon`] undoes.
+pub fn cordon(server: &Host, node: &str) -> Result<()> {
+    if Node::of(&server.json::<Value>(&["get", "node", node])?).spec().unschedulable() == Some(true) {
+        return Ok(());
+    }
+    patch(server, node, &json!({"metadata": {"annotations": {CORDONED: "true"}}, "spec": {"unschedulable": true}}))
 }
 
 /// Cordons the node, and moves or evicts its Pods within their disruption budgets. After a failure it calls
 /// [`uncordon`].
 pub fn drain(server: &Host, node: &str, options: Options, timeout: Duration) -> Result<()> {
-    let command = options.command(server, node, &format!("--timeout={}s", timeout.as_secs().max(1)))?;
-    if Node::of(&server.json::<Value>(&["get", "node", node])?).spec().unschedulable() != Some(true) {
-        patch(
-            server,
-            node,
-            &json!({"metadata": {"annotations": {CORDONED: "true"}}, "spec": {"unschedulable": true}}),
-        )?;
-    }
+    let command = options.command(server, &[node], &format!("--timeout={}s", timeout.as_secs().max(1)))?;
+    cordon(server, node)?;
     // The evictions end with this run, whose end closes the script's input.
     let script = format!(
         "exec 3<&0; {command} & pid=$!
@@ -91,10 +94,15 @@ pub fn drain(server: &Host, node: &str, options: Options, timeout: Duration) -> 
     let drained = output.and_then(|output| finish(node, output));
     let Err(error) = drained else { return Ok(()) };
     let blockers = blockers(server, node).unwrap_or_default().concat();
+    uncordon_or_warn(server, node);
+    Err(anyhow!("{}{}", summary(&[node], &error), util::terminal::escape(&blockers)))
+}
+
+/// As [`uncordon`], after another failure that is to be reported.
+pub fn uncordon_or_warn(server: &Host, node: &str) {
     if let Err(error) = uncordon(server, node) {
         warn(&format!("node {node} stays cordoned: {error:#}"));
     }
-    Err(anyhow!("{}{}", summary(node, &error), util::terminal::escape(&blockers)))
 }
 
 /// Whether [`drain`] has cordoned the node, in this run or an earlier one.
@@ -123,10 +131,12 @@ fn finish(node: &str, output: Output) -> Result<()> {
     output.checked().map(drop)
 }
 
-/// `cox drain` prints every retry, and ends with the node's name and the causes.
-fn summary(node: &str, error: &anyhow::Error) -> anyhow::Error {
+/// `cox drain` prints every retry, and ends with the names of the nodes that failed and the causes.
+fn summary(nodes: &[&str], error: &anyhow::Error) -> anyhow::Error {
     let text = format!("{error:#}");
-    anyhow!("cannot drain node {node}: {}", text.rsplit(&format!("\n {node}\n")).next().unwrap_or_default())
+    let after = |node: &&str| text.rsplit_once(&format!("\n {node}\n")).map(|(_, causes)| causes);
+    let causes = nodes.iter().filter_map(after).min_by_key(|causes| causes.len()).unwrap_or(&text);
+    anyhow!("cannot drain node {}: {causes}", nodes.join(", "))
 }
 
 /// A line for each Pod on the node that is terminating, or whose budget allows no disruption.

@@ -145,7 +145,7 @@ impl Reboot<'_> {
                 host.facts.service.is_some(),
                 "cox would not start at boot\nhint: run `systemctl enable cox` there"
             );
-            if self.drains { drain::check(self.server, &host.facts.node_name, self.options.drain) } else { Ok(()) }
+            if self.drains { drain::check(self.server, &[&host.facts.node_name], self.options.drain) } else { Ok(()) }
         })?;
         Ok(quorum)
     }

@@ -9,11 +9,11 @@ use json::Value;
 use views::core::v1::{PersistentVolume, Pod};
 
 use crate::facts::UNVERIFIED;
-use crate::hosts::Host;
+use crate::hosts::{Host, refuse};
 use crate::plan::removal;
 use crate::progress::{self, warn};
 use crate::ssh::{EXCLUSIVE, Login, TIMEOUT, quote};
-use crate::state::{self, Cluster, Health, Record};
+use crate::state::{self, Cluster, Health, Record, Volume};
 use crate::{applied, drain, health, images};
 
 /// Prints the names of the Docker volumes in `$dir` that are not empty.
@@ -114,12 +114,35 @@ impl Removal {
     }
 
     /// Names the data that no claim uses and that the reset erases, such as deleted volumes and replaced copies.
-    pub fn warn_of_unused_data(&self, server: &Host) {
-        // An older server lists none.
-        let Ok(listing) = server.json::<Value>(&["volume", "list", "--all-namespaces"]) else { return };
-        for data in unused_data(&listing, &self.name) {
-            warn(&format!("node {} has data that no claim uses, which is erased with it: {data}", self.name));
+    pub fn warn_of_unused_data(&self, server: &Host, cluster: &Cluster) {
+        let name = &self.name;
+        if self.is_live {
+            for data in unused_data(&list_volumes(server), name, |_| true) {
+                warn(&format!("node {name} has data that no claim uses, which is erased with it: {data}"));
+            }
+        } else if self.host.is_some() {
+            // A node that is down lists nothing, so only what the volumes record is known.
+            let former = cluster.volumes.iter().filter(|volume| volume.former_nodes.contains(name));
+            for Volume { description, .. } in former {
+                warn(&format!(
+                    "node {name} has what was written to {description} before its failover, which is erased"
+                ));
+            }
         }
+    }
+
+    /// Fails if a move has set an original aside, as it does if the copy lacks something. The plan did not show that.
+    fn drain(&self, server: &Host, options: drain::Options, timeout: Duration) -> Result<()> {
+        let name = &self.name;
+        let replaced = || unused_data(&list_volumes(server), name, |unused| unused["status"] == "Replaced");
+        let before = replaced();
+        drain::drain(server, name, options, timeout)?;
+        refuse(replaced().iter().filter(|data| !before.contains(data)).map(|data| {
+            format!(
+                "a move has kept {data}, because its copy is incomplete\nhint: save what you need of it. The next run \
+                 erases it"
+            )
+        }))
     }
 
     /// `server` stays in the cluster, and `leaving` are all nodes that this run removes. A second call finishes an
@@ -131,7 +154,7 @@ impl Removal {
             // Before the drain, so that a refusal disturbs no Pod.
             preserve_images()?;
             progress::step(&name, "draining");
-            drain::drain(server, name, options, timeout)?;
+            self.drain(server, options, timeout)?;
         }
         // A volume may have been created, an image built, or a server lost, since the plan.
         let cluster = Cluster::read(server)?;
@@ -160,10 +183,15 @@ impl Removal {
     }
 }
 
-/// The paths on `node` in the output of `cox volume list -o json`, each with its former claim.
-fn unused_data(listing: &Value, node: &str) -> Vec<String> {
+/// Null if the server is too old for it.
+fn list_volumes(server: &Host) -> Value {
+    server.json(&["volume", "list", "--all-namespaces"]).unwrap_or_default()
+}
+
+/// The wanted paths on `node` in the output of `cox volume list -o json`, each with its former claim.
+fn unused_data(listing: &Value, node: &str, is_wanted: fn(&Value) -> bool) -> Vec<String> {
     let on_node = listing["unused"].as_array().into_iter().flatten().filter(|unused| unused["node"] == node);
-    let described = on_node.map(|unused| {
+    let described = on_node.filter(|unused| is_wanted(unused)).map(|unused| {
         let [path, namespace, claim] =
             ["path", "namespace", "claim"].map(|key| unused[key].as_str().unwrap_or_default());
         let text = if claim.is_empty() { path.to_owned() } else { format!("{path} (of claim {namespace}/{claim})") };
@@ -227,7 +255,7 @@ mod tests {
     fn names_the_unused_data_of_the_node() {
         let deleted = json!({"node": "a", "path": "/d/1", "namespace": "shop", "claim": "db"});
         let listing = json!({"unused": [deleted, {"node": "a", "path": "/d/2"}, {"node": "b", "path": "/d/3"}]});
-        assert_eq!(unused_data(&listing, "a"), ["/d/1 (of claim shop/db)", "/d/2"]);
+        assert_eq!(unused_data(&listing, "a", |_| true), ["/d/1 (of claim shop/db)", "/d/2"]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, anyhow};
 use serde::Deserialize;
 use views::core::v1;
 use views::{ConditionType, ObjectList, Value, VolumePhase};
+use volume_api::standby::{Phase, STATE_ANNOTATION, State};
 
 use crate::hosts::{Host, refuse};
 use crate::ssh::quote;
@@ -64,12 +65,16 @@ pub enum Health {
 }
 
 /// A PersistentVolume that only some nodes can reach.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Volume {
     pub description: String,
     pub nodes: Vec<String>,
     /// Whether it is the local-path volume of a claim, which a drain can move.
     pub is_movable: bool,
+    /// The nodes that have a whole standby copy.
+    pub standbys: Vec<String>,
+    /// The nodes that still have its data from before a failover.
+    pub former_nodes: Vec<String>,
 }
 
 #[derive(Clone, PartialEq)]
@@ -184,7 +189,16 @@ impl Volume {
         };
         let nodes = reaching.map(|node| node.name().to_owned()).chain(unregistered).collect();
         let is_bound = volume.status().phase() == Some(VolumePhase::Bound);
-        Some(Self { description, nodes, is_movable: is_bound && client::local_volumes::is_local_path(volume) })
+        let state = volume.metadata().annotations().get(STATE_ANNOTATION);
+        let state: State = state.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+        let whole = state.place.filter(|_| state.phase != Phase::Pending).into_iter().chain(state.earlier);
+        Some(Self {
+            description,
+            nodes,
+            is_movable: is_bound && client::local_volumes::is_local_path(volume),
+            standbys: whole.map(|place| place.node).collect(),
+            former_nodes: state.former.into_iter().map(|former| former.node).collect(),
+        })
     }
 }
 

@@ -8,6 +8,8 @@ use super::Observed;
 use crate::hosts::refuse;
 use crate::state::{Cluster, Health, Member, MemberRole, Volume};
 
+const GIVE_UP: &str = "To give up its data, delete the claim and the PersistentVolume";
+
 /// The nodes that are none of the listed hosts. They include the former node of a host that was reinstalled.
 pub fn unlisted(hosts: &[Observed<'_>], cluster: &Cluster) -> BTreeSet<String> {
     let nodes = cluster.nodes.iter().filter(|(_, node)| node.ip.is_some()).map(|(name, _)| name);
@@ -39,10 +41,19 @@ pub fn check(cluster: &Cluster, names: &[&str], drained: &[&str]) -> Result<()> 
     let moves = |volume: &Volume| volume.is_movable && volume.nodes.iter().all(|node| drained.contains(&node.as_str()));
     let is_lost = |nodes: &[String]| !nodes.is_empty() && nodes.iter().all(|node| names.contains(&node.as_str()));
     refuse(cluster.volumes.iter().filter(|volume| is_lost(&volume.nodes) && !moves(volume)).map(|volume| {
+        let (nodes, Volume { description, standbys, .. }) = (volume.nodes.join(" and "), volume);
+        let fail_over = if standbys.is_empty() { "" } else { ", or if its node is down, `cox volume failover`" };
         format!(
-            "cannot remove {}: it has the only copy of the volume {}\nhint: move it with `cox volume move`. To give \
-             up its data, delete the claim and the PersistentVolume",
-            volume.nodes.join(" and "),
+            "cannot remove {nodes}: it has the only copy of the volume {description}\nhint: move it with `cox volume \
+             move`{fail_over}. {GIVE_UP}"
+        )
+    }))?;
+    let is_up = |volume: &Volume| volume.nodes.iter().any(|it| cluster.nodes.get(it).is_some_and(|node| node.is_ready));
+    refuse(cluster.volumes.iter().filter(|volume| is_lost(&volume.standbys) && !is_up(volume)).map(|volume| {
+        format!(
+            "cannot remove {}: it has the standby copy of the volume {}, whose own node is down\nhint: start that \
+             node, or run `cox volume failover` first. {GIVE_UP}",
+            volume.standbys.join(" and "),
             volume.description
         )
     }))?;

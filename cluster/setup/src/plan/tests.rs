@@ -223,8 +223,9 @@ fn a_removal_keeps_the_quorum_and_every_volume() {
     let cluster = Cluster {
         members: vec![member("a", Health::Healthy), member("b", Health::Healthy), member("dead", Health::Unhealthy)],
         volumes: vec![
-            Volume { description: "data".into(), nodes: vec!["x".into(), "y".into()], is_movable: false },
-            Volume { description: "local".into(), nodes: vec!["z".into()], is_movable: true },
+            Volume { description: "data".into(), nodes: vec!["x".into(), "y".into()], ..Volume::default() },
+            Volume { description: "orphan".into(), standbys: vec!["spare".into()], ..Volume::default() },
+            Volume { description: "local".into(), nodes: vec!["z".into()], is_movable: true, ..Volume::default() },
         ],
         ..Cluster::default()
     };
@@ -232,6 +233,7 @@ fn a_removal_keeps_the_quorum_and_every_volume() {
     let refusal = |names, drained| removal::check(&cluster, names, drained).unwrap_err().to_string();
     assert!(refusal(&["b"], &[]).contains("would lose quorum"));
     assert!(refusal(&["x", "y"], &["x", "y"]).contains("only copy of the volume data"));
+    assert!(refusal(&["spare"], &["spare"]).contains("standby copy of the volume orphan"));
     assert!(refusal(&["z"], &[]).contains("only copy of the volume local"));
 }
 
