@@ -57,13 +57,14 @@ impl Claims<'_> {
 
     async fn groups(&self, drain: &Drain<'_>, homes: &[&str], nodes: &[Value]) -> Result<Vec<Group>> {
         let volumes = list_all(self.session, "/api/v1", "persistentvolumes").await?;
+        let classes = list_all(self.session, "/apis/storage.k8s.io/v1", "storageclasses").await?;
         let mut by_namespace: BTreeMap<&str, Vec<Claim>> = BTreeMap::new();
         for volume in volumes.iter().map(PersistentVolume::of).filter(|volume| is_local_path(*volume)) {
             let (node, claim) = (node_of(volume, nodes), volume.spec().claim_ref());
             if !homes.contains(&node) {
                 continue;
             } else if volume.status().phase() == Some(VolumePhase::Bound) {
-                by_namespace.entry(claim.namespace()).or_default().push(Claim::of(volume, node));
+                by_namespace.entry(claim.namespace()).or_default().push(Claim::of(volume, node, &classes, nodes));
             } else if volume.spec().persistent_volume_reclaim_policy() == "Retain" {
                 eprintln!("Warning: volume {} has no claim, and stays on {node}", volume.metadata().name());
             }

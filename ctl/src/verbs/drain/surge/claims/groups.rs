@@ -1,6 +1,6 @@
 //! Finds which claims must stay on one node, and the Pods that use them now or later. No IO.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use client::local_volumes::{claims, uses};
@@ -24,10 +24,13 @@ pub(super) struct Claim {
     pub standby: Option<String>,
     /// Whether that copy is whole, so that a move to its node needs no further space.
     pub is_copied: bool,
+    /// The nodes outside the `allowedTopologies` of its class.
+    pub excluded_nodes: Vec<String>,
 }
 
 impl Claim {
-    pub(super) fn of(volume: PersistentVolume<'_>, node: &str) -> Self {
+    pub(super) fn of(volume: PersistentVolume<'_>, node: &str, classes: &[Value], nodes: &[Value]) -> Self {
+        let class = classes.iter().find(|it| Object::of(it).metadata().name() == volume.spec().storage_class_name());
         let state = volume.metadata().annotations().get(STATE_ANNOTATION);
         let state: State = state.and_then(|text| json::from_slice(text.as_bytes()).ok()).unwrap_or_default();
         Self {
@@ -36,8 +39,18 @@ impl Claim {
             node: node.to_owned(),
             standby: state.place.map(|place| place.node),
             is_copied: state.phase != Phase::Pending,
+            excluded_nodes: class.map(|class| excluded_nodes(class, nodes)).unwrap_or_default(),
         }
     }
+}
+
+fn excluded_nodes(class: &Value, nodes: &[Value]) -> Vec<String> {
+    let Ok(class) = client::FromJson::from_json(&class.to_string()) else { return Vec::new() };
+    let excluded = nodes.iter().map(|node| Object::of(node).metadata()).filter(|node| {
+        let labels: BTreeMap<&str, String> = node.labels().iter().map(|(key, value)| (key, value.to_owned())).collect();
+        !client::volumes::allows_topology(&class, |key| labels.get(key))
+    });
+    excluded.map(|node| node.name().to_owned()).collect()
 }
 
 /// Claims that share Pods, directly or through each other. It displays as in `claim shop/data`.

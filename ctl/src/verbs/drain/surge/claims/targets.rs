@@ -184,6 +184,9 @@ impl Chooser<'_> {
             }
             Some(_) => {}
         }
+        if let Some(claim) = group.claims.iter().find(|claim| claim.excluded_nodes.iter().any(|it| it == node)) {
+            return Some(format!("it is outside the allowedTopologies of the class of {}", claim.name));
+        }
         let free =
             match self.mover.free_space(&NamespacedName::new(&group.namespace, &group.claims[0].name), node).await {
                 Ok(free) => free.saturating_sub(self.reserved.get(node).copied().unwrap_or(0)),

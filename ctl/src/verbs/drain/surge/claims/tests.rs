@@ -133,6 +133,7 @@ async fn a_node_needs_room_for_all_pods_and_for_the_data() {
         (vec![claim("x"), claim("y")], vec![pod("one", &["x"]), pod("two", &["y"])], "b c"),
         (vec![claim("x"), claim("y")], [shared(), vec![pod("three", &["y"])]].concat(), "c b"),
         (vec![claim("first-6"), claim("second")], vec![], "b c"),
+        (vec![Claim { excluded_nodes: vec!["b".to_owned()], ..claim("x") }], vec![], "c"),
         (vec![copied("x", "c")], vec![], "c"),
         (vec![copied("x", "b")], shared(), "c"),
         (vec![copied("x", "gone")], vec![], "b"),
