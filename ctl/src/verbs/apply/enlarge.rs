@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use api::quantity::Quantity;
 use json::{Value, json};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use views::Object;
 
 use self::plan::{Obstacle, Resize};
@@ -34,6 +34,7 @@ const MERGE_PATCH: &str = "application/merge-patch+json";
 const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 /// For the garbage collector to release the Pods, and for the server to accept the new set.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Enlarges the claim templates of `target` if its manifest asks for that. In a dry run, which changes nothing, it
 /// returns the object that the apply would store, because the server would refuse to show it.
@@ -96,7 +97,9 @@ impl Enlargement<'_> {
             return Ok(preview.map(|set| plan::with_sizes(&set, &self.resizes, |resize| &resize.to)));
         }
         for (claim, size) in &claims {
-            self.enlarge(claim, size, DryRun::No).await?;
+            // A quota may admit each claim alone, and not all.
+            let next = "the set is unchanged; remove the cause, and apply the file again to continue";
+            self.enlarge(claim, size, DryRun::No).await.map_err(|error| anyhow!("{error:#}\nhint: {next}"))?;
             eprintln!("enlarged claim {} to {size}", text(claim, "/metadata/name"));
         }
         let new = self.replace().await?;
@@ -144,9 +147,11 @@ impl Enlargement<'_> {
     async fn try_writes(&self, claims: &[(&Value, &Quantity)]) -> Result<()> {
         let steps = || {
             let Target { name, namespace, .. } = self.target;
+            // The user's file may lack the replicas, so the set is recreated from a copy.
             format!(
-                "nothing has changed. These steps, with the rights for them, keep the Pods running:{}\n  \
-                 cox delete statefulset {name} -n {namespace} --cascade=orphan\n  (this apply again)",
+                "nothing has changed. If only rights are missing, these steps keep the Pods running:{}\n  \
+                 cox get statefulset {name} -n {namespace} -o yaml > set.yaml\n  (set the new sizes in set.yaml)\n  \
+                 cox delete statefulset {name} -n {namespace} --cascade=orphan\n  cox create -f set.yaml",
                 self.patch_commands(claims)
             )
         };
@@ -241,7 +246,19 @@ impl Enlargement<'_> {
         let new = timeout(REPLACE_TIMEOUT, replace).await.unwrap_or_else(|_| Err(anyhow!("timed out")));
         let new = new.map_err(|error| anyhow!("{error:#}\nhint: its Pods and claims are kept; {recovery}"))?;
         drop(std::fs::remove_file(file));
+        let recorded = timeout(REPLACE_TIMEOUT, self.await_revision()).await;
+        recorded.unwrap_or_else(|_| Err(anyhow!("the new set has no status yet\nhint: apply the file again")))?;
         Ok(new)
+    }
+
+    /// Waits until the controller has recorded the Pods' revision. If the apply changed the template before that, the
+    /// Pods below a partition would count as updated.
+    async fn await_revision(&self) -> Result<()> {
+        let has_revision = |set: Value| !text(&set, "/status/currentRevision").is_empty();
+        while plan::is_partitioned(&self.live) && !has_revision(self.target.get(self.session).await?) {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Gives the fields their former managers, and the new set the claims that the old one owned. Its controller adopts

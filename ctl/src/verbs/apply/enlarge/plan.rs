@@ -67,9 +67,12 @@ pub(super) enum Obstacle {
     Partition,
 }
 
+pub(super) fn is_partitioned(set: &Value) -> bool {
+    set["spec"]["updateStrategy"]["rollingUpdate"]["partition"].as_i64().is_some_and(|it| it > 0)
+}
+
 pub(super) fn obstacle(set: &Value) -> Option<Obstacle> {
     let metadata = Object::of(set).metadata();
-    let is_partitioned = set["spec"]["updateStrategy"]["rollingUpdate"]["partition"].as_i64().is_some_and(|it| it > 0);
     if let Some(owner) = metadata.controller() {
         Some(Obstacle::Owner(format!("{} {}", owner.kind(), owner.name())))
     } else if metadata.is_terminating() {
@@ -78,7 +81,7 @@ pub(super) fn obstacle(set: &Value) -> Option<Obstacle> {
         Some(Obstacle::Finalizer(finalizer.to_owned()))
     } else {
         let is_updating = text(set, "/status/currentRevision") != text(set, "/status/updateRevision");
-        (is_partitioned && is_updating).then_some(Obstacle::Partition)
+        (is_partitioned(set) && is_updating).then_some(Obstacle::Partition)
     }
 }
 
