@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::extract::State;
 use ctl::claims::Facts;
-use diagnose::{Engine, Key};
+use diagnose::{ClaimUsers, Engine, Key};
 use http::Uri;
 use json::{Value, json};
 use views::core::v1::PersistentVolumeClaim;
@@ -45,11 +45,13 @@ fn encode(dashboard: &Dashboard, namespace: Option<&str>, claims: &[Value], fact
         let users = users.remove(&key).unwrap_or_default();
         let is_known = world.covers("Pod", &key.namespace) && world.get(&key).is_some();
         let ids = |keys: &BTreeSet<Key>| is_known.then(|| keys.iter().map(id).collect::<Vec<_>>());
+        // An app without Pods may be of a kind that the user cannot list.
+        let has_all_apps = || ClaimUsers::WORKLOAD_KINDS.iter().all(|kind| world.covers(kind, &key.namespace));
         let is_bound = !claim.spec().volume_name().is_empty();
         json!({
             "id": id(&key),
             "pods": ids(&users.pods),
-            "workloads": ids(&users.workloads),
+            "workloads": ids(&users.workloads).filter(|known| !known.is_empty() || has_all_apps()),
             "node": facts.node,
             "size": facts.size_bytes,
             "used": facts.used_bytes,

@@ -20,6 +20,11 @@ pub struct ClaimUsers {
     pub workloads: BTreeSet<Key>,
 }
 
+impl ClaimUsers {
+    /// The kinds whose templates are searched.
+    pub const WORKLOAD_KINDS: [&str; 4] = ["Deployment", "StatefulSet", "DaemonSet", "CronJob"];
+}
+
 impl<'w> Engine<'w> {
     /// The users of the claims in one namespace or in all. A claim that nothing uses has no entry.
     pub fn claim_users(&self, namespace: Option<&str>) -> BTreeMap<Key, ClaimUsers> {
@@ -31,8 +36,7 @@ impl<'w> Engine<'w> {
                 entry.workloads.insert(self.workload_of(pod).key.clone());
             }
         }
-        let kinds = ["Deployment", "StatefulSet", "DaemonSet", "CronJob"];
-        for workload in kinds.into_iter().flat_map(|kind| self.world.list(kind, namespace)) {
+        for workload in ClaimUsers::WORKLOAD_KINDS.into_iter().flat_map(|kind| self.world.list(kind, namespace)) {
             for claim in self.claims_of(workload) {
                 users.entry(claim.key.clone()).or_default().workloads.insert(workload.key.clone());
             }
