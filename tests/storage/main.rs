@@ -4,6 +4,7 @@
 
 mod attach;
 mod csi;
+mod csi_failover;
 mod deleted;
 mod device_plugin;
 mod devices;
