@@ -47,7 +47,11 @@ impl Controller {
             .filter(|other| mode_of(*other).is_some())
             .partition(|other| objects::hostname_of(*other) == hostname);
         let is_placed = volume_transfer::standby::state_of(volume).is_some_and(|state| state.place.is_some());
-        let pods = self.pods(namespace, if is_placed { REFRESH } else { FAST_POLL }).await?;
+        let mut pods = self.pods(namespace, if is_placed { REFRESH } else { FAST_POLL }).await?;
+        // Until a new Pod is known, its claims have copies of different instants.
+        if !pods.iter().any(|pod| objects::uses(view::Pod::of(pod), volume.spec().claim_ref().name())) {
+            pods = self.pods(namespace, FAST_POLL).await?;
+        }
         let views = plan::members(volume, &neighbours, &pods);
         let names: Vec<&str> = views.iter().map(|volume| volume.metadata().name()).collect();
         if names[0] != volume.metadata().name() {
