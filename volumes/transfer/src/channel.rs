@@ -243,10 +243,12 @@ impl<'a> Sender<'a> {
 impl Write for Sender<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let bytes = &bytes[..bytes.len().min(BUFFER)];
-        if self.pending.len() + bytes.len() >= BUFFER {
+        // A large write gets a frame of its own, which saves a copy on both sides.
+        let is_large = bytes.len() >= BUFFER / 2;
+        if is_large || self.pending.len() + bytes.len() >= BUFFER {
             self.flush()?;
         }
-        if bytes.len() == BUFFER {
+        if is_large {
             self.send(bytes)?;
         } else {
             self.pending.extend_from_slice(bytes);

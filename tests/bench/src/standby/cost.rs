@@ -59,13 +59,14 @@ pub fn beside_rsync(site: &mut Site, app: &App) -> Result<()> {
     };
     sync(&volume)?;
     sleep(SETTLE);
-    // The first run also pays for memory that the machine has not touched yet.
-    rsync()?;
-    fs::remove_dir_all(home.join("rsync"))?;
-    let theirs = rsync()?;
+    // A virtual machine pays much for memory that it has not touched lately. So each side gets what a copy has freed.
+    let warm_up = || rsync().and_then(|_| Ok(fs::remove_dir_all(home.join("rsync"))?));
+    warm_up()?;
     let started = now()?;
     site.set_standby(app, "true", "1s")?;
-    report("First copy, from the annotation", time_of(site, app, |_| true)? - started, theirs);
+    let ours = time_of(site, app, |_| true)? - started;
+    warm_up()?;
+    report("First copy, from the annotation", ours, rsync()?);
 
     // Both nodes are frozen during the change, so that one update has all of it and is due at once.
     let signal = |name| [HOME, SPARE].into_iter().try_for_each(|number| site.signal_cox(number, name));
