@@ -27,7 +27,7 @@ pub enum Targeted {
     #[command(after_help = "To approve or deny a certificate signing request, use `cox certificate`.")]
     Certificates(CertificatesArgs),
     /// Save, verify, list and restore backups of the cluster
-    Backup(BackupArgs),
+    Backup(Box<BackupArgs>),
     /// Build an image from a Dockerfile, into a node's image store
     ///
     /// Pods can use the image at once. Unchanged steps come from a cache, and independent stages run in parallel. On a

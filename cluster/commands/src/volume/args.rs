@@ -48,7 +48,7 @@ pub enum VolumeAction {
     /// The claim's Pod is stopped meanwhile, and the data that is replaced is moved aside. A deleted claim is created
     /// again, and --from restores into a new one. In the place of a backup, name a repository to get the claim's last
     /// snapshot.
-    Restore(RestoreArgs),
+    Restore(Box<RestoreArgs>),
     /// Give up a volume whose node is gone, and give its claim an empty one on another node
     Abandon {
         /// Name of the PersistentVolumeClaim
