@@ -82,7 +82,7 @@ const COMMANDS: [(&str, &str); 6] = [
          image remove, image save, image tag, image verify, ingress adopt, kubeconfig create, kubeconfig merge, \
          kubeconfig print, member rejoin, member remove, scan disable, scan enable, secrets rotate-key, token create, \
          token delete, trust add, trust enable, trust refresh, trust remove, volume erase, volume move, \
-         volume restore",
+         volume failover, volume restore",
     ),
     ("machine json", "docker-engine pools, image scan, lab list, settings, snapshot status"),
     ("machine yes", "cluster apply, cluster copy, cluster create, reset, store recover"),

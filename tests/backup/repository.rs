@@ -15,7 +15,7 @@ use crate::{COX, entries, fails, key_file, succeeds, text};
 const FILL: &str = "cd /data; head -c 4194304 /dev/urandom >large; ln large same; echo one >note; chown 7:8 note";
 
 /// Starts the Pod `app` with the claim `data`.
-fn start_app(cluster: &Cluster) {
+pub fn start_app(cluster: &Cluster) {
     cluster.load(&images::shell().unwrap().tag("docker.io/library/app:dev")).unwrap();
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": {"name": "data", "labels": {"team": "blue"}},
@@ -30,11 +30,11 @@ fn start_app(cluster: &Cluster) {
     in_app(cluster, FILL);
 }
 
-fn in_app(cluster: &Cluster, script: &str) {
+pub fn in_app(cluster: &Cluster, script: &str) {
     cluster.kubectl(&["exec", "app", "--", "sh", "-ec", script]).unwrap();
 }
 
-fn volume_of(cluster: &Cluster, claim: &str) -> String {
+pub fn volume_of(cluster: &Cluster, claim: &str) -> String {
     cluster.get(&["pvc", claim]).unwrap()["spec"]["volumeName"].as_str().unwrap().to_owned()
 }
 

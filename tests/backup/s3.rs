@@ -8,6 +8,7 @@ use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::net::run;
 use testkit::{Cluster, Service, tools, wait_for};
 
+use crate::repository::{in_app, start_app, volume_of};
 use crate::schedule::wait_record;
 use crate::{COX, fails, key_file, succeeds, text};
 
@@ -132,4 +133,36 @@ fn backups_are_saved_listed_pruned_and_restored() {
     restic.args(["--no-cache", "--cacert", &ca_file, "--password-file", &key, "check", "--read-data", "--repo"]);
     restic.arg(format!("s3:{ENDPOINT}/bucket/volumes")).env("AWS_DEFAULT_REGION", "eu-west-3");
     succeeds(restic.envs([("AWS_ACCESS_KEY_ID", USER), ("AWS_SECRET_ACCESS_KEY", PASSWORD)]), &["no errors"]);
+}
+
+#[test]
+#[ignore = "long; needs root, 1 node, minio, restic"]
+fn a_schedule_prunes_a_repository_in_a_bucket() {
+    let cluster = Cluster::up(COX, &[]).unwrap();
+    let (_minio, ca_file) = start_minio(&cluster);
+    start_app(&cluster);
+    in_app(&cluster, "head -c 16777216 /dev/urandom >/data/temporary");
+    let temporary = cluster.dir.join("storage").join(volume_of(&cluster, "data")).join("temporary");
+    succeeds(&mut cluster.cox(&["down"]), &[]);
+    let (key, credentials) = (key_file(cluster.home()), text(&cluster.home().join("credentials")));
+    fs::write(&credentials, format!("[default]\naws_access_key_id={USER}\naws_secret_access_key={PASSWORD}\n"))
+        .unwrap();
+    let mut up = isolated(cluster.cox(&["up", "--detach", "--backup-repository", "s3://bucket/volumes"]));
+    up.args(["--backup-volumes", "default/data", "--backup-schedule", "@every 1s", "--backup-retention", "1"]);
+    up.args(["--backup-key-file", &key, "--backup-s3-endpoint", ENDPOINT, "--backup-s3-ca-file", &ca_file]);
+    succeeds(up.args(["--backup-s3-bucket-lookup-type", "path", "--backup-s3-credentials-file", &credentials]), &[]);
+    let restic = |words: &[&str]| {
+        let mut restic = isolated(cluster.network.command("restic"));
+        restic.args(["--no-cache", "--no-lock", "--cacert", &ca_file, "--password-file", &key, "--repo"]);
+        restic.arg(format!("s3:{ENDPOINT}/bucket/volumes")).env("AWS_DEFAULT_REGION", "eu-west-3");
+        run(restic.args(words).envs([("AWS_ACCESS_KEY_ID", USER), ("AWS_SECRET_ACCESS_KEY", PASSWORD)]))
+    };
+    // The removed file has 1,024 chunks, and the other 256.
+    let has_temporary = || anyhow::Ok(restic(&["list", "blobs"])?.lines().count() > 1024);
+    wait_record(&cluster, "a complete backup", |record| record["lastComplete"].is_string());
+    wait_for("the file to be saved", TIMEOUT, || Ok(has_temporary()?.then_some(()))).unwrap();
+    fs::remove_file(temporary).unwrap();
+    wait_for("the file to be pruned", TIMEOUT, || Ok((!has_temporary()?).then_some(()))).unwrap();
+    succeeds(&mut cluster.cox(&["down"]), &[]);
+    assert!(restic(&["check", "--read-data"]).unwrap().contains("no errors"));
 }

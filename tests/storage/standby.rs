@@ -1,5 +1,6 @@
 //! Moves that copy first, standby copies and failover, as their users see them.
 
+mod backups;
 mod fencing;
 mod random_faults;
 

@@ -2,6 +2,7 @@
 
 mod page;
 
+use serde_json::json;
 use testkit::kubectl::PATIENCE;
 use testkit::machines::Machine;
 use testkit::net::run;
@@ -174,6 +175,16 @@ fn the_backup_guide_runs_as_written() {
     wait_output(server, "cox status", &scheduled);
     assert_has(&page.run("Schedule backups", &[server]), &["/cluster.backup", &scheduled, ".age", "next in"]);
 
+    let repository = machines.home().join("repository").display().to_string();
+    page.set("REPOSITORY", &repository);
+    page.run("Back up volumes incrementally", &[server]);
+    start_pod_with_claim(server, agent);
+    let flags = format!("--all-volumes --repository {repository} --key-file /etc/cox/backup.key");
+    // Times have whole seconds.
+    sh(server, &format!("cox backup save incremental.backup {flags}; sleep 1"));
+    page.set("--at 2h", "--at 0s");
+    assert_has(&page.run("Back up volumes incrementally", &[server]), &["created claim data-old"]);
+
     sh(server, "cox delete secret before; cox create secret generic after --from-literal=password=other");
     page.run("Roll back in place", &[server]);
     assert_restored(server);
@@ -191,6 +202,17 @@ fn the_backup_guide_runs_as_written() {
     assert!(!nodes.contains("m1"), "{nodes}");
     assert_runs_a_new_pod(new, agent, "after-restore");
     assert_eq!(web_servers(agent), container);
+}
+
+/// The claim is named `data`.
+fn start_pod_with_claim(server: &Machine, agent: &Machine) {
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
+    let spec = json!({"spec": {"nodeSelector": {"kubernetes.io/hostname": agent.name},
+        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}});
+    sh(server, &format!("echo '{claim}' | cox create -f -"));
+    sh(server, &format!("cox run db --image=busybox:1.37 --overrides='{spec}' --command -- sleep 1000"));
+    wait_output(server, "cox get pod db", "Running");
 }
 
 /// A restored Node is Ready because the backup says so. Only a new Pod shows that its agent reaches the server.
