@@ -1,11 +1,11 @@
-//! Removes hosts from the cluster of `create.rs`, which has the servers m1 to m3 and the agents m4 and m5.
+//! Removes hosts, mostly from the cluster of `create.rs`, which has the servers m1 to m3 and the agents m4 and m5.
 
 use serde_json::{Value, json};
 use testkit::hosts::{API_ADDRESS, Hosts};
 use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::{Image, images, wait_for};
 
-use crate::support::{addresses, assert_in_order, assert_nodes, fails, refuses, succeeds, unchanged, write};
+use crate::support::{COX, addresses, assert_in_order, assert_nodes, fails, refuses, succeeds, unchanged, write};
 
 fn list(hosts: &Hosts, servers: &[usize]) {
     let (servers, agents) = (addresses(servers), addresses(&[4]));
@@ -150,4 +150,27 @@ pub fn of_servers(hosts: &Hosts) {
     let mut members: Vec<_> = list["members"].as_array().unwrap().iter().map(|it| it["name"].as_str()).collect();
     members.sort_unstable();
     assert_eq!(members, [Some("m3"), Some("m5")]);
+}
+
+#[test]
+#[ignore = "long; needs root, 4 nodes, nft, openssl, ssh, sshd, sudo"]
+fn a_claim_moves_once_when_a_new_host_replaces_two_agents() {
+    let hosts = &Hosts::new(COX, 4).unwrap();
+    succeeds(hosts, &format!("create --server {} --agent {}", addresses(&[1]), addresses(&[2, 3])));
+    let kubectl = hosts.kubectl().unwrap();
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": "data", "annotations": {"volume.kubernetes.io/selected-node": "m2"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
+    kubectl.apply(&claim.to_string()).unwrap();
+    kubectl.wait(&["pvc", "data"], "a volume", |claim| claim["status"]["phase"] == "Bound").unwrap();
+    hosts.sh(2, "cd /var/lib/cox/storage/pvc-*; echo important >file").unwrap();
+    kubectl.kubectl(&["cordon", "m1"]).unwrap();
+
+    write(hosts, "cluster.yaml", &format!("servers: [{}]\n", addresses(&[1])));
+    refuses(hosts, "apply --prune", &["m2, m3", "default/data", "no other node fits"]);
+    write(hosts, "cluster.yaml", &format!("servers: [{}]\nagents: [{}]\n", addresses(&[1]), addresses(&[4])));
+    let output = succeeds(hosts, "apply --prune");
+    assert_in_order(&output, &["without the new hosts", "m2: moving claim default/data", "to m4", "m3: removed"]);
+    assert_eq!(["no other node fits", "moving claim"].map(|text| output.matches(text).count()), [1, 1], "{output}");
+    assert_eq!(hosts.sh(4, "cat /var/lib/cox/storage/pvc-*/file").unwrap(), "important\n");
 }

@@ -1,5 +1,6 @@
 //! Drains a node with `cox drain` on a server, and undoes only the cordons that `cox cluster` made.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
@@ -136,7 +137,10 @@ fn summary(nodes: &[&str], error: &anyhow::Error) -> anyhow::Error {
     let text = format!("{error:#}");
     let after = |node: &&str| text.rsplit_once(&format!("\n {node}\n")).map(|(_, causes)| causes);
     let causes = nodes.iter().filter_map(after).min_by_key(|causes| causes.len()).unwrap_or(&text);
-    anyhow!("cannot drain node {}: {causes}", nodes.join(", "))
+    // A plan that fails is the cause for each node.
+    let mut seen = HashSet::new();
+    let lines: Vec<&str> = causes.lines().filter(|line| seen.insert(*line)).collect();
+    anyhow!("cannot drain node {}: {}", nodes.join(", "), lines.join("\n"))
 }
 
 /// A line for each Pod on the node that is terminating, or whose budget allows no disruption.
