@@ -198,7 +198,8 @@ fn attempt(request: &Request<'_>, incremental: Option<&Incremental>, restarts: &
         report,
     };
     let written = write(request, &location, backup, &data);
-    if let (Err(_), Some(incremental)) = (&written, incremental) {
+    // An upload whose last response was lost has replaced the file that the user named, and needs its snapshots.
+    if let (Err(_), Some(incremental), Occasion::Scheduled) = (&written, incremental, request.occasion) {
         incremental.roll_back();
     }
     let (bytes, outcome) = written.with_context(|| match &location {

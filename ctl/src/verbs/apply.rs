@@ -96,7 +96,8 @@ async fn one(session: &Session, args: &Args, told: &mut Told<'_>, target: &Targe
         let made = match dry {
             DryRun::Client => wanted,
             _ => {
-                let sent = session.post(&query.on(&target.resource.path(&target.namespace)), &wanted).await;
+                let uri = query.on(&target.resource.path(&target.namespace));
+                let sent = super::create::send(session, &uri, &wanted).await;
                 sent.with_context(|| format!("error when creating {source:?}"))?
             }
         };

@@ -220,5 +220,5 @@ pub(super) async fn and_create_again(session: &Session, args: &Args, target: &Ta
     Deletion::from_flags(args)?.delete(session, target, true).await?;
     let query = write_query(args, DryRun::No, "kubectl-client-side-apply")?;
     let path = query.on(&target.resource.path(&target.namespace));
-    session.post(&path, wanted).await.context("recreate the object")
+    super::create::send(session, &path, wanted).await.context("recreate the object")
 }

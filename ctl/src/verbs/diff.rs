@@ -94,7 +94,7 @@ async fn after(session: &Session, args: &Args, target: &Target, before: Option<&
     match before {
         None => {
             let uri = query.on(&target.resource.path(&target.namespace));
-            session.post(&uri, &apply::without_nulls(wanted)).await
+            super::create::send(session, &uri, &apply::without_nulls(wanted)).await
         }
         Some(before) => {
             let (patch, content_type) = patch_for(&target.resource, &wanted, before);

@@ -29,6 +29,14 @@ pub(super) fn an_apply_enlarges_a_claim_template(cluster: &Three) {
     run("create role sets --verb=get,list,patch,delete --resource=statefulsets,persistentvolumeclaims");
     run("create rolebinding sets --role=sets --user=editor");
     apply(&set("1Gi"), "", true, &["created"]);
+    // The steps that a user without rights is shown.
+    run("scale statefulset log --replicas=2");
+    std::fs::write(&file, cluster.cox("get statefulset log -o yaml", true, &[])).unwrap();
+    cluster.cox("delete statefulset log --cascade=orphan", true, &[]);
+    for verb in ["apply --dry-run=server", "create"] {
+        cluster.cox(&format!("{verb} -f {}", file.display()), true, &["created"]);
+    }
+    assert_eq!(run("get statefulset log -o jsonpath={.spec.replicas}"), "2");
     // The file has no replicas, and the third claim has no Pod.
     for replicas in [3, 2] {
         run(&format!("scale statefulset log --replicas={replicas}"));
@@ -69,6 +77,16 @@ pub(super) fn an_apply_enlarges_a_claim_template(cluster: &Three) {
     }
     let managers = run("get statefulset log --show-managed-fields -o jsonpath={.metadata.managedFields[*].manager}");
     assert!(!managers.contains("cox-enlarge"), "{managers}");
+
+    // The Pods below a partition keep their revision, although the template changes in the same apply.
+    let revision = |field: &str| run(&format!("get statefulset log -o jsonpath={{.status.{field}Revision}}"));
+    run(r#"patch statefulset log -p {"spec":{"updateStrategy":{"rollingUpdate":{"partition":2}}}}"#);
+    let (mut canary, old) = (set("5Gi"), revision("current"));
+    canary["spec"]["template"]["metadata"]["annotations"] = json!({"canary": "true"});
+    apply(&canary, "", true, &["enlarged claim data-log-2 to 5Gi"]);
+    let has_update = |it: &Value| it["status"]["updateRevision"].as_str().is_some_and(|new| new != old);
+    kubectl.wait(&["statefulset", "log"], "the new revision", has_update).unwrap();
+    assert_eq!((revision("current"), identities()), (old, before.clone()));
 
     // The retention policy still covers all three claims.
     run("delete statefulset log");

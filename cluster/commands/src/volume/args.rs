@@ -87,7 +87,7 @@ pub struct RestoreArgs {
     /// Take the data of this claim of the backup instead
     #[arg(long, value_name = "NAMESPACE/CLAIM")]
     pub from: Option<String>,
-    /// With a repository, take the last snapshot up to this time, such as 14:05, "2026-01-31 14:05" or 2h
+    /// With a repository, take the last copy that had ended by this time, such as 14:05, "2026-01-31 14:05" or 2h
     #[arg(long, value_name = "TIME", value_parser = ctl::parse_past_time)]
     pub at: Option<jiff::Timestamp>,
     #[command(flatten)]

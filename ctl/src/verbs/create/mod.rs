@@ -119,9 +119,18 @@ pub(super) async fn post(session: &Session, args: &Args, target: &Target) -> Res
         DryRun::Client => Ok(object),
         dry => {
             let query = write_query(args, dry, "kubectl-create")?;
-            session.post(&query.on(&target.resource.path(&target.namespace)), &object).await
+            send(session, &query.on(&target.resource.path(&target.namespace)), &object).await
         }
     }
+}
+
+/// Creates an object from a manifest. Like kubectl, it drops the resourceVersion that a saved object has.
+pub(super) async fn send(session: &Session, uri: &str, manifest: &Value) -> Result<Value> {
+    let mut object = manifest.clone();
+    if let Some(metadata) = object.pointer_mut("/metadata").and_then(Value::as_object_mut) {
+        metadata.remove("resourceVersion");
+    }
+    session.post(uri, &object).await
 }
 
 /// The query of a request that writes.

@@ -15,7 +15,7 @@ use volume_transfer::{objects, relocate};
 
 use super::placement::unready_seconds;
 use super::plan::{self, Demand, Observation};
-use super::{Controller, FAST_POLL, Key, REFRESH, metric, settings, state_of, to_json};
+use super::{Controller, FAST_POLL, Key, POLL, REFRESH, metric, settings, state_of, to_json};
 use crate::plan::is_ready;
 
 /// One volume of the set, as it was last read or written.
@@ -48,9 +48,9 @@ impl Controller {
             .partition(|other| objects::hostname_of(*other) == hostname);
         let is_placed = volume_transfer::standby::state_of(volume).is_some_and(|state| state.place.is_some());
         let mut pods = self.pods(namespace, if is_placed { REFRESH } else { FAST_POLL }).await?;
-        // Until a new Pod is known, its claims have copies of different instants.
+        // Until a new Pod is known, its claims have copies of different instants. Sleeping apps share one list.
         if !pods.iter().any(|pod| objects::uses(view::Pod::of(pod), volume.spec().claim_ref().name())) {
-            pods = self.pods(namespace, FAST_POLL).await?;
+            pods = self.pods(namespace, POLL / 2).await?;
         }
         let views = plan::members(volume, &neighbours, &pods);
         let names: Vec<&str> = views.iter().map(|volume| volume.metadata().name()).collect();
