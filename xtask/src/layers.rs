@@ -21,11 +21,11 @@ const GROUPS: [&[&str]; 10] = [
     &["delivery"],
     &["cluster"],
     &["ctl"],
-    &["cluster/commands", "cluster/image-commands"],
+    &["src/cluster-commands", "src/image-commands"],
 ];
 
 /// The folders of what a workstation runs.
-const CLIENT: [&str; 3] = ["ctl", "cluster/config", "cluster/setup"];
+const CLIENT: [&str; 3] = ["ctl", "cluster/config", "ctl/setup"];
 
 /// The folders that the client must not reach: the components, and libraries that compile only for Linux.
 const SERVER: [&str; 11] = [
@@ -139,8 +139,8 @@ mod tests {
     fn only_a_dependency_on_a_later_group_is_reported() {
         let crates = [
             ("kubelet", "lib/util store +tests/kit ctl"),
-            ("cluster/commands", "ctl kubelet"),
-            ("cluster/node", "cluster/commands"),
+            ("src/cluster-commands", "ctl kubelet"),
+            ("cluster/node", "src/cluster-commands"),
             ("lib/util", ""),
             ("store", ""),
             ("tests/kit", ""),
