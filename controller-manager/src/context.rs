@@ -5,7 +5,7 @@ use std::hash::Hash;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use apiserver_auth::pki::Authority;
+use credentials::Authority;
 use client::driver::Work;
 use client::{Api, Driver, FromJson, Informer, Recorder, Retry, WorkQueue, watch};
 use futures::future::BoxFuture;

@@ -69,7 +69,7 @@ mod workload_tests;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use apiserver_auth::pki::Authority;
+use credentials::Authority;
 use client::{Component, component_metrics, queue_metrics};
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;

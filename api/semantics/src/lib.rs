@@ -13,6 +13,7 @@ pub mod node_labels;
 pub mod pod;
 pub mod pod_security;
 pub mod rbac;
+pub mod references;
 pub mod replicas;
 pub mod selectors;
 pub mod taints;

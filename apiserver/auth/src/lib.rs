@@ -17,10 +17,10 @@ pub mod seal;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod token;
-pub mod user;
 
 pub use authn::Authenticator;
 pub use authorize::{Attributes, Authorizer, Chain, Decision};
+pub use credentials::user;
 pub use node::NodeAuthorizer;
 pub use objects::{Change, Objects};
 pub use rbac::Rbac;

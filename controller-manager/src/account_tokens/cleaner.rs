@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::NamespacedName;
-use apiserver_auth::node::references::any_secret;
-use apiserver_auth::token::legacy::{self, INVALID_SINCE, TRACKING_CONFIG_MAP, TRACKING_KEY, TRACKING_NAMESPACE};
 use client::informer::key_of;
 use client::objects::{self, Objects};
 use client::{Api, WorkQueue};
+use credentials::legacy::{self, INVALID_SINCE, TRACKING_CONFIG_MAP, TRACKING_KEY, TRACKING_NAMESPACE};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::api::{Patch, PatchParams};
 use kube::{Client, ResourceExt as _};
+use semantics::references::any_secret;
 
 use super::plan::{self, Cleanup};
 use crate::context::{Context, is_code, synced};

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use api::NamespacedName;
-use apiserver_auth::token::Keys;
-use apiserver_auth::token::legacy::{self, Subject};
 use client::informer::{Change, key_of};
 use client::{Api, EventType, Recorder, WorkQueue};
+use credentials::Keys;
+use credentials::legacy::{self, Subject};
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use kube::{Client, ResourceExt as _};

@@ -1,6 +1,6 @@
 //! Pure: whose a token Secret is, what it lacks, and when an unused one is invalidated or deleted.
 
-use apiserver_auth::token::legacy::{INVALID_SINCE, LAST_USED, Subject, parse_date, utc_date};
+use credentials::legacy::{INVALID_SINCE, LAST_USED, Subject, parse_date, utc_date};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::NamespacedName;
-use apiserver_auth::pki::csr::{self, Request};
-use apiserver_auth::pki::machine_key::{self, Proof};
-use apiserver_auth::user::GROUP_BOOTSTRAPPERS;
+use credentials::csr::{self, Request};
+use credentials::machine_key::{self, Proof};
+use credentials::user::GROUP_BOOTSTRAPPERS;
 use client::informer::key_of;
 use client::{Api, WorkQueue};
 use jiff::Timestamp;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use apiserver_auth::pki::machine_key::{ADDRESS_ANNOTATION, ID_ANNOTATION, Proof};
+use credentials::machine_key::{ADDRESS_ANNOTATION, ID_ANNOTATION, Proof};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 use tokio::time::Instant;

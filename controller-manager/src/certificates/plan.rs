@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-use apiserver_auth::pki::csr::{self, Request};
+use credentials::csr::{self, Request};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::core::v1::Node;
@@ -127,7 +127,7 @@ fn end_of_certificate(request: &CertificateSigningRequest) -> Option<Timestamp> 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use apiserver_auth::pki::Profile;
+    use credentials::Profile;
     use serde_json::json;
 
     use super::*;

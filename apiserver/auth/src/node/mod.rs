@@ -3,9 +3,10 @@
 //! What each verb of each resource needs is decided here; whether an object belongs to a node is in [`relations`]; that
 //! a node writes only its own objects is the admission plugin NodeRestriction's job.
 
-pub mod references;
 pub mod registration;
 mod relations;
+
+pub use semantics::references;
 
 use std::sync::Arc;
 

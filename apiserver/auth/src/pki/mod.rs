@@ -1,30 +1,24 @@
 //! The cluster's own public-key infrastructure: authorities, certificates, keys, and the files that hold them.
 
 pub mod blocks;
-pub mod certificate;
-pub mod csr;
-pub(crate) mod der;
 pub mod files;
 pub mod kubeconfig;
-pub mod machine_key;
-pub mod possession;
 
 use std::path::Path;
 
+pub use credentials::{LIFETIME, certificate, csr, machine_key, possession};
 use jiff::{SignedDuration, Timestamp};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::seal::AesGcm;
+use crate::seal::{AesGcm, SealError};
 use crate::token::Keys;
 pub use certificate::{Authority, Pair, PkiError, Profile, public_key_hash};
 pub use kubeconfig::{Credentials, kubeconfig};
 
 /// Lifetime of the CAs that cox generates.
 pub const AUTHORITY_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
-/// Life of the certificates that we issue ourselves.
-pub const LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
 
 /// Common name of the cluster's CA and of that for aggregated API servers.
 const CA_NAME: &str = "kubernetes-ca";
@@ -338,16 +332,17 @@ fn ensure_keys(directory: &Path) -> Result<Keys, PkiError> {
 }
 
 fn ensure_seal(directory: &Path) -> Result<AesGcm, PkiError> {
+    let failed = |error: SealError| PkiError::EncryptionKey(error.to_string());
     let path = directory.join("encryption.key");
     let content = match files::read(&path)? {
         Some(content) => content,
         None => {
-            let content = AesGcm::new_file_content()?;
+            let content = AesGcm::new_file_content().map_err(failed)?;
             files::write(&path, &content)?;
             content
         }
     };
-    Ok(AesGcm::from_file_content(&content)?)
+    AesGcm::from_file_content(&content).map_err(failed)
 }
 
 #[cfg(test)]

@@ -1,14 +1,13 @@
 //! Service-account tokens: issuing, verifying, and publishing the keys they are verified with.
 
-pub mod claims;
 pub mod issue;
-pub mod keys;
 pub mod legacy;
 pub mod oidc;
 pub mod verify;
 
 use std::sync::Arc;
 
+pub use credentials::{claims, keys};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 

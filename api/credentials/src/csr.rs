@@ -207,7 +207,7 @@ pub fn sign(
 }
 
 /// As [`sign`], but a certificate that gets the full lifetime is valid from [`EARLIEST`]. Only for requesters that
-/// renew by [`super::renew_at`]: others would find such a certificate due at once.
+/// renew by `renew_at`: others would find such a certificate due at once.
 pub fn sign_backdated(
     request: &Request,
     usages: &[String],

@@ -101,7 +101,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::pki::{LIFETIME, Profile};
+    use crate::{LIFETIME, Profile};
 
     fn authority() -> Authority {
         let pair = Authority::generate("ca", LIFETIME, Timestamp::UNIX_EPOCH + LIFETIME).unwrap();

@@ -8,7 +8,7 @@ use rustls_pki_types::pem::PemObject as _;
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 use x509_parser::public_key::PublicKey as ParsedKey;
 
-use crate::pki::der;
+use crate::der;
 
 /// A key file that cannot be used.
 #[derive(Debug, thiserror::Error)]

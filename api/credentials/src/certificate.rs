@@ -31,11 +31,9 @@ pub enum PkiError {
         source: std::io::Error,
     },
     #[error("{0}")]
-    ServiceAccountKey(#[from] crate::token::KeyError),
+    ServiceAccountKey(#[from] crate::keys::KeyError),
     #[error("{0}")]
-    EncryptionKey(#[from] crate::seal::SealError),
-    #[error("{0}")]
-    ClientCa(#[from] crate::authn::x509::CertificateError),
+    EncryptionKey(String),
 }
 
 /// Key usages (RFC 5280, 4.2.1.3), by bit number.
