@@ -47,6 +47,8 @@ pub struct Config {
     pub node_client: Option<NodeClient>,
     /// Receives the addresses of the endpoints that the proxy leaves out because their node is down.
     pub down_endpoints: watch::Sender<Arc<DownEndpoints>>,
+    /// Counts the connections to Services that wake on demand.
+    pub demand: demand::Ledger,
     /// Where the Services are saved for a start during a control plane outage. Without it, such a start leaves the
     /// kernel's rules as they are.
     pub snapshot_file: Option<PathBuf>,
@@ -87,6 +89,7 @@ impl Config {
             first_sync: CancellationToken::new(),
             node_client: None,
             down_endpoints: watch::Sender::default(),
+            demand: demand::Ledger::default(),
             snapshot_file: None,
             wireguard_key_file: None,
             addresses: Addresses::NONE,

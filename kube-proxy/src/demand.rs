@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use demand::Meter;
+use demand::{Ledger, Meter};
 use nft::netlink::Socket;
 use nft::{Connection, Table};
 use tokio::sync::watch;
@@ -25,16 +25,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 type Meters = BTreeMap<String, Arc<Meter>>;
 
 /// The Services that wake on demand.
-#[derive(Default)]
-pub struct OnDemand(watch::Sender<Meters>);
+pub struct OnDemand {
+    ledger: Ledger,
+    meters: watch::Sender<Meters>,
+}
 
 impl OnDemand {
+    /// Counts their connections in `ledger`.
+    pub fn new(ledger: Ledger) -> Self {
+        Self { ledger, meters: watch::Sender::default() }
+    }
+
     /// Follows the Services that changed.
     pub fn update(&self, index: &Index, dirty: &BTreeSet<Name>) {
         for name in dirty {
             let slices = index.get(name).map(|(_, slices)| slices).filter(|all| all.iter().any(|slice| slice.wakes));
             let Some(slices) = slices else {
-                self.0.send_if_modified(|meters| !meters.is_empty() && meters.remove(&demand_set(name)).is_some());
+                self.meters.send_if_modified(|meters| !meters.is_empty() && meters.remove(&demand_set(name)).is_some());
                 continue;
             };
             let endpoints = slices.iter().flat_map(|slice| {
@@ -42,15 +49,15 @@ impl OnDemand {
                 slice.endpoints.iter().flat_map(move |it| ports().map(|port| SocketAddr::new(it.addr, port)))
             });
             let endpoints = endpoints.collect();
-            let meter = demand::ledger().meter(&name.namespace, &name.name);
+            let meter = self.ledger.meter(&name.namespace, &name.name);
             meter.set_connection_check(move || has_connections(&endpoints));
-            self.0.send_if_modified(|meters| meters.insert(demand_set(name), meter).is_none());
+            self.meters.send_if_modified(|meters| meters.insert(demand_set(name), meter).is_none());
         }
     }
 
     /// Polls the sets in these tables while there are any. Returns when `self` is dropped.
     pub fn poll(&self, tables: Vec<Table>) -> impl Future<Output = ()> + use<> {
-        let mut services = self.0.subscribe();
+        let mut services = self.meters.subscribe();
         async move {
             while let Ok(meters) = services.wait_for(|meters| !meters.is_empty()).await.map(|it| it.clone()) {
                 let tables = tables.clone();

@@ -241,7 +241,7 @@ impl Proxy {
         Ok(Self {
             conflicts: conflicts::Tracker::new(&config),
             relayed: RelayedPorts::new(&config),
-            on_demand: OnDemand::default(),
+            on_demand: OnDemand::new(config.demand.clone()),
             announcer,
             is_eligible: false,
             health: Arc::default(),

@@ -66,6 +66,8 @@ pub struct Config {
     pub component_labels: std::collections::BTreeMap<String, Option<String>>,
     /// Features of the node's other components, added to `status.declaredFeatures`.
     pub other_features: Vec<String>,
+    /// The traffic that the node's Ingress and service proxy count, which the kubelet reports to the autoscaler.
+    pub demand: demand::Ledger,
     /// `pods/UID/…` lie below.
     pub root_dir: PathBuf,
     /// The path by which plugins know `root_dir`; upstream's `--root-dir`.
@@ -228,6 +230,7 @@ impl Config {
             node_annotations: std::collections::BTreeMap::new(),
             component_labels: std::collections::BTreeMap::new(),
             other_features: Vec::new(),
+            demand: demand::Ledger::default(),
             root_dir: root_dir.to_owned(),
             public_dir: root_dir.to_owned(),
             mounted_from: None,

@@ -1,7 +1,8 @@
 //! The meters of one node.
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock, Weak};
+use std::fmt;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -14,17 +15,18 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(400);
 /// The least time between two reports, however many Services wake.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The meters by `NAMESPACE/NAME`.
+/// A handle to the meters of a node. Its Ingress, service proxy and kubelet must get clones of the same one.
+#[derive(Clone, Default)]
 pub struct Ledger {
-    meters: Mutex<HashMap<String, Weak<Meter>>>,
+    /// By `NAMESPACE/NAME`.
+    meters: Arc<Mutex<HashMap<String, Weak<Meter>>>>,
     woken: watch::Sender<()>,
 }
 
-/// The ledger that the Ingress, the service proxy and the kubelet of this process share.
-pub fn ledger() -> &'static Ledger {
-    static LEDGER: LazyLock<Ledger> =
-        LazyLock::new(|| Ledger { meters: Mutex::default(), woken: watch::Sender::new(()) });
-    &LEDGER
+impl fmt::Debug for Ledger {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ledger").finish_non_exhaustive()
+    }
 }
 
 impl Ledger {
@@ -63,14 +65,14 @@ impl Ledger {
     }
 
     /// The reports for a new reader. The first is due at once.
-    pub fn reports(&'static self) -> Reports {
-        Reports { ledger: self, woken: self.woken.subscribe(), interval: None }
+    pub fn reports(&self) -> Reports {
+        Reports { ledger: self.clone(), woken: self.woken.subscribe(), interval: None }
     }
 }
 
 /// The reports for one reader.
 pub struct Reports {
-    ledger: &'static Ledger,
+    ledger: Ledger,
     woken: watch::Receiver<()>,
     /// `None` before the first report.
     interval: Option<Duration>,
@@ -90,5 +92,21 @@ impl Reports {
         let report: Report = self.ledger.meters.lock().iter().filter_map(load).collect();
         self.interval = Some(if report.is_empty() { HEARTBEAT } else { BUSY_INTERVAL });
         report
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clones_share_their_meters_and_separate_ledgers_do_not() {
+        let (ingress, other_node) = (Ledger::default(), Ledger::default());
+        let kubelet = ingress.clone();
+        let meter = ingress.meter("shop", "web");
+        let _request = meter.begin();
+        assert!(Arc::ptr_eq(&meter, &kubelet.meter("shop", "web")));
+        assert!(!kubelet.pause("shop/web", &Endpoints::All));
+        assert!(other_node.pause("shop/web", &Endpoints::All));
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::ledger::{Ledger, Reports, ledger};
+pub use self::ledger::{Ledger, Reports};
 pub use self::meter::{InFlight, Meter, WINDOW};
 pub use self::pause::{Endpoints, Pauses};
 

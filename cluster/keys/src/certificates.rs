@@ -206,6 +206,7 @@ mod tests {
             node_port_addresses: Default::default(),
             disabled: Vec::new(),
             history: Default::default(),
+            demand: Default::default(),
         };
         Place { layout, listener, address, machine, url: format!("https://{address}") }
     }

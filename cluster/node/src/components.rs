@@ -210,6 +210,7 @@ pub fn start_kubelet(
     task::spawn_blocking(move || volume_copy::remove_abandoned(&storage));
     config.shutdown = shutdown.clone();
     config.sharing = sharing;
+    config.demand = machine.demand.clone();
     config.component_metrics = vec![
         kubelet::ComponentMetrics { name: "proxy", render: kube_proxy::monitoring::proxy_metrics },
         kubelet::ComponentMetrics { name: "dns", render: kube_proxy::dns::metrics_text },
@@ -256,6 +257,7 @@ pub fn start_proxy(layout: &Layout, machine: &Machine, clients: &Clients, parts:
     config.node_port_addresses = machine.node_port_addresses.clone();
     config.dns_failover = crate::dns::has_failover(machine);
     config.problems = problems(layout, machine, clients);
+    config.demand = machine.demand.clone();
     config.down_endpoints = DOWN_ENDPOINTS.clone();
     config.first_sync = crate::start_report::FIRST_SYNC.clone();
     config.snapshot_file = layout.is_agent().then(|| layout.dir().join("run/services.json"));

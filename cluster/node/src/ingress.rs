@@ -110,6 +110,7 @@ fn config(layout: &Layout, machine: &Machine, args: &IngressArgs, clients: &Clie
         on_start: host::startup_pages::release_soon,
         down_endpoints: components::DOWN_ENDPOINTS.subscribe(),
         traffic: &TRAFFIC,
+        demand: machine.demand.clone(),
         server: None,
     }
 }

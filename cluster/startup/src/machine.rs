@@ -57,6 +57,8 @@ pub struct Machine {
     /// The built-in add-ons that do not run here.
     pub disabled: Vec<config::disable::Addon>,
     pub history: HistoryArgs,
+    /// The traffic of autoscaled Services, which this machine's Ingress, service proxy and kubelet share.
+    pub demand: demand::Ledger,
 }
 
 impl Machine {
@@ -233,6 +235,7 @@ pub fn machine(args: &NodeArgs) -> Result<Machine> {
         node_port_addresses: NodePortAddresses::from_args(&args.kube_proxy_arg),
         disabled: Vec::new(),
         history: HistoryArgs::default(),
+        demand: demand::Ledger::default(),
     })
 }
 

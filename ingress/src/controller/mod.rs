@@ -62,6 +62,8 @@ pub struct Config {
     pub down_endpoints: tokio::sync::watch::Receiver<Arc<client::down_endpoints::DownEndpoints>>,
     /// Where other components read what the proxy counts.
     pub traffic: &'static Traffic,
+    /// Counts the requests to autoscaled Services.
+    pub demand: demand::Ledger,
     /// `None` on an agent.
     pub server: Option<Server>,
 }

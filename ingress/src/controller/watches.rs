@@ -115,6 +115,7 @@ pub(super) struct Watches {
     pub unserved: Arc<Notify>,
     pub gateways: GatewayWatches,
     down_endpoints: Receiver<Arc<DownEndpoints>>,
+    demand: demand::Ledger,
 }
 
 impl Watches {
@@ -143,6 +144,7 @@ impl Watches {
             gateways: GatewayWatches::new(config, &inbox, stop),
             unserved: Arc::clone(unserved),
             down_endpoints: config.down_endpoints.clone(),
+            demand: config.demand.clone(),
             inbox,
         };
         let (client, all) = (|| config.client.clone(), watch::Config::default);
@@ -211,6 +213,10 @@ impl Objects for Watches {
 
     fn down(&self) -> Arc<DownEndpoints> {
         Arc::clone(&self.down_endpoints.borrow())
+    }
+
+    fn meter(&self, service: &NamespacedName) -> Arc<demand::Meter> {
+        self.demand.meter(&service.namespace, &service.name)
     }
 
     fn credential(&self, copy: &str) -> Option<Arc<Credential>> {

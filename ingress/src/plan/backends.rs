@@ -143,9 +143,9 @@ pub(super) fn fill(
     }
     // No Pod would help a backend that has a problem.
     let mode = mode.map(|mode| if problem.is_some() { Mode::Measure } else { mode });
-    let meter = || demand::ledger().meter(&service.namespace, &service.name);
     let capacity = || objects.slices(service).iter().filter_map(|slice| slice.capacity).max();
-    backend.update(addresses, mode.map(|mode| Autoscaled { mode, capacity: capacity(), meter: meter() }));
+    backend
+        .update(addresses, mode.map(|mode| Autoscaled { mode, capacity: capacity(), meter: objects.meter(service) }));
     problem
 }
 

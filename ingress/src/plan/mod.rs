@@ -49,6 +49,8 @@ pub trait Objects {
     fn slices(&self, service: &NamespacedName) -> Vec<Arc<Slice>>;
     /// The endpoints whose node is down, although their slices may still list them as ready.
     fn down(&self) -> Arc<DownEndpoints>;
+    /// The meter that counts the requests to an autoscaled Service.
+    fn meter(&self, service: &NamespacedName) -> Arc<demand::Meter>;
     /// The copy of a Secret, by [`SecretRef::copy`].
     fn credential(&self, copy: &str) -> Option<Arc<Credential>>;
     /// The last known addresses of an ExternalName, or why there are none.

@@ -3,7 +3,7 @@
 //! All use `PUT`, because the right to `get` or `create` on `nodes/proxy` would also allow exec.
 
 use bytes::Bytes;
-use demand::{Endpoints, MAX_BUSY_PODS};
+use demand::{Endpoints, Ledger, MAX_BUSY_PODS};
 use http::{Method, Response, StatusCode};
 use http_body_util::StreamBody;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -18,13 +18,13 @@ pub(super) async fn serve(agent: &Agent, method: &Method, operation: &str, query
         return text(StatusCode::METHOD_NOT_ALLOWED, "only PUT is supported\n");
     }
     match operation {
-        "watch" => watch(),
+        "watch" => watch(&agent.config.demand),
         "busy" => busy(agent, query).await,
-        _ => change_pause(operation, query).await,
+        _ => change_pause(agent.config.demand.clone(), operation, query).await,
     }
 }
 
-async fn change_pause(operation: &str, query: &Query) -> Answer {
+async fn change_pause(ledger: Ledger, operation: &str, query: &Query) -> Answer {
     // An older autoscaler names no addresses.
     let endpoints = query.all("addresses").pop().map_or(Some(Endpoints::All), |text| Endpoints::parse(&text));
     let Some((service, endpoints)) = query.all("service").pop().zip(endpoints) else {
@@ -32,13 +32,13 @@ async fn change_pause(operation: &str, query: &Query) -> Answer {
     };
     match operation {
         "pause" => {
-            return match task::spawn_blocking(move || demand::ledger().pause(&service, &endpoints)).await {
+            return match task::spawn_blocking(move || ledger.pause(&service, &endpoints)).await {
                 Ok(is_paused) => json(&is_paused.into()),
                 Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("pause the Service: {error}\n")),
             };
         }
-        "extend" => demand::ledger().extend(&service, &endpoints),
-        "resume" => demand::ledger().resume(&service, &endpoints),
+        "extend" => ledger.extend(&service, &endpoints),
+        "resume" => ledger.resume(&service, &endpoints),
         _ => return text(StatusCode::BAD_REQUEST, "expected the operation watch, busy, pause, extend or resume\n"),
     }
     text(StatusCode::OK, "")
@@ -59,8 +59,8 @@ async fn busy(agent: &Agent, query: &Query) -> Answer {
     json(&found.into())
 }
 
-fn watch() -> Answer {
-    let lines = futures::stream::unfold(demand::ledger().reports(), |mut reports| async move {
+fn watch(ledger: &Ledger) -> Answer {
+    let lines = futures::stream::unfold(ledger.reports(), |mut reports| async move {
         let line = serde_json::to_string(&reports.next_report().await).map_err(std::io::Error::other);
         Some((line.map(|line| Frame::data(Bytes::from(line + "\n"))), reports))
     });

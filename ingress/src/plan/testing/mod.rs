@@ -84,6 +84,7 @@ pub struct Store {
     services: HashMap<NamespacedName, Arc<Service>>,
     slices: HashMap<NamespacedName, Arc<Slice>>,
     pub down: DownEndpoints,
+    demand: demand::Ledger,
     credentials: HashMap<String, Arc<Credential>>,
 }
 
@@ -98,6 +99,10 @@ impl Objects for Store {
 
     fn down(&self) -> Arc<DownEndpoints> {
         Arc::new(self.down.clone())
+    }
+
+    fn meter(&self, service: &NamespacedName) -> Arc<demand::Meter> {
+        self.demand.meter(&service.namespace, &service.name)
     }
 
     fn credential(&self, copy: &str) -> Option<Arc<Credential>> {

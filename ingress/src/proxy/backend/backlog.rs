@@ -118,8 +118,9 @@ mod tests {
     async fn each_endpoint_gets_its_share_until_no_other_can_come() {
         let (backend, backlog) = (Backend::new("shop/web:80".to_owned()), Backlog::default());
         let capacity = Capacity { concurrency: 2, max_replicas: 3 };
+        let ledger = demand::Ledger::default();
         let set_endpoints = |count: u16| {
-            let meter = demand::ledger().meter("shop", "web");
+            let meter = ledger.meter("shop", "web");
             let addresses = (1..=count).map(|port| SocketAddr::from(([10, 0, 0, 1], port))).collect();
             backend.update(addresses, Some(Autoscaled { mode: Mode::Wake, capacity: Some(capacity), meter }));
         };
