@@ -108,6 +108,13 @@ impl Requirement {
         }
     }
 
+    /// As [`Requirement::new`], but the key and the values may be any text. `None` if the number of values does not
+    /// suit the operator.
+    pub fn lenient(key: &str, operator: Operator, mut values: Vec<String>) -> Option<Self> {
+        values.sort_unstable();
+        operator.wrong_count(values.len()).is_none().then(|| Self { key: key.to_owned(), operator, values })
+    }
+
     pub fn key(&self) -> &str {
         &self.key
     }
@@ -120,30 +127,58 @@ impl Requirement {
         &self.values
     }
 
-    fn has(&self, value: &str) -> bool {
-        self.values.binary_search_by(|v| v.as_str().cmp(value)).is_ok()
-    }
-
+    #[inline]
     pub fn matches(&self, labels: &(impl Labels + ?Sized)) -> bool {
-        let value = labels.get(&self.key);
-        match self.operator {
-            Operator::In | Operator::Equals | Operator::DoubleEquals => value.is_some_and(|v| self.has(v)),
-            Operator::NotIn | Operator::NotEquals => !value.is_some_and(|v| self.has(v)),
-            Operator::Exists => value.is_some(),
-            Operator::DoesNotExist => value.is_none(),
-            Operator::GreaterThan => self.compares(value, |label, bound| label > bound),
-            Operator::LessThan => self.compares(value, |label, bound| label < bound),
-        }
+        self.holds(labels.get(&self.key))
     }
 
-    fn compares(&self, value: Option<&str>, holds: fn(i64, i64) -> bool) -> bool {
-        let label = value.and_then(|v| v.parse().ok());
-        let bound = self.values.first().and_then(|v| v.parse().ok());
-        matches!((label, bound), (Some(label), Some(bound)) if holds(label, bound))
+    /// Whether it holds for this value of its key. `None` means that the key is absent.
+    #[inline]
+    pub fn holds(&self, value: Option<&str>) -> bool {
+        let is_listed = |value: &str| self.values.binary_search_by(|v| v.as_str().cmp(value)).is_ok();
+        self.operator.evaluate(&self.values, value, is_listed)
     }
 }
 
 impl Operator {
+    /// An operator of a `metav1.LabelSelector`.
+    pub fn of_label_selector(name: &str) -> Option<Self> {
+        match name {
+            "In" => Some(Self::In),
+            "NotIn" => Some(Self::NotIn),
+            "Exists" => Some(Self::Exists),
+            "DoesNotExist" => Some(Self::DoesNotExist),
+            _ => None,
+        }
+    }
+
+    /// An operator of a node selector, which can also compare numbers.
+    pub fn of_node_selector(name: &str) -> Option<Self> {
+        match name {
+            "Gt" => Some(Self::GreaterThan),
+            "Lt" => Some(Self::LessThan),
+            _ => Self::of_label_selector(name),
+        }
+    }
+
+    /// As [`Requirement::holds`], for a requirement that is matched once. `values` may be in any order.
+    pub fn holds(self, values: &[String], value: Option<&str>) -> bool {
+        self.wrong_count(values.len()).is_none() && self.evaluate(values, value, |it| values.iter().any(|v| v == it))
+    }
+
+    #[inline]
+    fn evaluate(self, values: &[String], value: Option<&str>, is_listed: impl Fn(&str) -> bool) -> bool {
+        let numbers = || Some((value?.parse::<i64>().ok()?, values.first()?.parse::<i64>().ok()?));
+        match self {
+            Self::In | Self::Equals | Self::DoubleEquals => value.is_some_and(is_listed),
+            Self::NotIn | Self::NotEquals => !value.is_some_and(is_listed),
+            Self::Exists => value.is_some(),
+            Self::DoesNotExist => value.is_none(),
+            Self::GreaterThan => numbers().is_some_and(|(label, bound)| label > bound),
+            Self::LessThan => numbers().is_some_and(|(label, bound)| label < bound),
+        }
+    }
+
     /// What is wrong with this number of values.
     fn wrong_count(self, count: usize) -> Option<&'static str> {
         match self {
@@ -251,13 +286,9 @@ impl Selector {
 
 fn from_expression(expression: &Value) -> Result<Requirement, SelectorError> {
     let text = |key: &str| expression.get(key).and_then(Value::as_str).unwrap_or_default();
-    let operator = match text("operator") {
-        "In" => Operator::In,
-        "NotIn" => Operator::NotIn,
-        "Exists" => Operator::Exists,
-        "DoesNotExist" => Operator::DoesNotExist,
-        other => return Err(SelectorError(format!("{} is not a valid label selector operator", go_quote(other)))),
-    };
+    let name = text("operator");
+    let operator = Operator::of_label_selector(name)
+        .ok_or_else(|| SelectorError(format!("{} is not a valid label selector operator", go_quote(name))))?;
     let values = expression.get("values").and_then(Value::as_array).into_iter().flatten();
     let values = values.map(|v| v.as_str().unwrap_or_default().to_owned()).collect();
     Requirement::new(text("key"), operator, values)

@@ -1,9 +1,10 @@
 //! Who controls an object: controller references, adoption of orphans that match, release of what no longer matches.
 
 use anyhow::{Context as _, bail};
-use client::{Api, FromJson, Lookup};
+pub use client::labels::selects;
+use client::{Api, FromJson};
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::{Client, Resource, ResourceExt};
 
 use crate::context::is_code;
@@ -65,24 +66,6 @@ pub fn controller_of(object: &impl Owned) -> Option<&OwnerReference> {
 /// Whether `object` is controlled by the owner with this UID.
 pub fn is_controlled_by(object: &impl Owned, uid: &str) -> bool {
     controller_of(object).is_some_and(|owner| owner.uid == uid)
-}
-
-/// Whether a label selector selects these labels. An empty selector selects everything; a missing one nothing.
-pub fn selects(selector: Option<&LabelSelector>, labels: &impl Lookup) -> bool {
-    let Some(selector) = selector else { return false };
-    let equal = selector.match_labels.iter().flatten().all(|(key, value)| labels.value(key) == Some(value));
-    equal
-        && selector.match_expressions.iter().flatten().all(|requirement| {
-            let value = labels.value(&requirement.key);
-            let listed = |value: &str| requirement.values.iter().flatten().any(|v| v == value);
-            match requirement.operator.as_str() {
-                "In" => value.is_some_and(listed),
-                "NotIn" => !value.is_some_and(listed),
-                "Exists" => value.is_some(),
-                "DoesNotExist" => value.is_none(),
-                _ => false,
-            }
-        })
 }
 
 /// What to do with an object that might be controlled by an owner.
@@ -210,24 +193,5 @@ mod tests {
         assert!(lives(&found("me", false), "me").is_ok());
         assert!(lives(&found("me", true), "me").is_err());
         assert!(lives(&found("heir", false), "me").is_err());
-    }
-
-    #[test]
-    fn selectors() {
-        let labels: std::collections::BTreeMap<_, _> = [("app".to_owned(), "web".to_owned())].into();
-        let cases = [
-            (serde_json::json!({}), true),
-            (serde_json::json!({"matchLabels": {"app": "web"}}), true),
-            (serde_json::json!({"matchLabels": {"app": "db"}}), false),
-            (serde_json::json!({"matchExpressions": [{"key": "app", "operator": "In", "values": ["web"]}]}), true),
-            (serde_json::json!({"matchExpressions": [{"key": "x", "operator": "NotIn", "values": ["web"]}]}), true),
-            (serde_json::json!({"matchExpressions": [{"key": "x", "operator": "Exists"}]}), false),
-            (serde_json::json!({"matchExpressions": [{"key": "x", "operator": "DoesNotExist"}]}), true),
-        ];
-        for (selector, expected) in cases {
-            let typed: LabelSelector = serde_json::from_value(selector.clone()).unwrap();
-            assert_eq!(selects(Some(&typed), &labels), expected, "{selector}");
-        }
-        assert!(!selects(None, &labels));
     }
 }

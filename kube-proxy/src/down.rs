@@ -46,9 +46,8 @@ impl Cause {
             return Some(Self::Dead);
         }
         let status = node.status.as_ref()?;
-        let is_unknown = status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "Unknown");
         let is_probed = status.declared_features.iter().flatten().any(|feature| feature == reachability::FEATURE);
-        (is_unknown && is_probed).then_some(Self::LeaseExpired)
+        (client::nodes::is_unreachable(node) && is_probed).then_some(Self::LeaseExpired)
     }
 
     /// The longest exclusion. By its end the slices have caught up, or the Pods have been evicted.

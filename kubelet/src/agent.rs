@@ -133,9 +133,7 @@ impl Agent {
 
     /// Whether the API last showed the node as Ready.
     pub fn is_ready(&self) -> bool {
-        let node = self.node.borrow();
-        let conditions = node.as_ref().and_then(|node| node.status.as_ref()?.conditions.as_ref());
-        conditions.into_iter().flatten().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+        self.node.borrow().as_ref().is_some_and(|node| client::nodes::is_ready(node))
     }
 
     /// What the node offers Pods.

@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use label_index::Required;
 
-use client::selectors::{Labels, NodeTerm, Selector, node_term, node_terms};
+use client::selectors::{Labels, NodeTerm, Selector, fits_node, node_term, node_terms};
 
 use crate::requests::{Requests, Scored};
 use crate::signature::Signature;
@@ -502,8 +502,7 @@ impl PodInfo {
     /// Whether the labels and terms that the Pod demands of a node hold.
     pub fn wants_node(&self, node: &NodeInfo) -> bool {
         !self.is_pinned_elsewhere(node)
-            && self.node_selector.iter().all(|(key, value)| node.labels.get(key) == Some(value))
-            && self.node_terms.as_ref().is_none_or(|terms| terms.iter().any(|t| t.matches(&node.name, &node.labels)))
+            && fits_node(&self.node_selector, self.node_terms.as_deref(), &node.name, &node.labels)
     }
 
     pub fn tolerates(&self, taint: &Taint) -> bool {

@@ -2,20 +2,20 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
+use api::labels::Operator;
 use client::selectors::Selector;
 use compact_str::CompactString;
 use label_index::{LabelSet, ObjectIndex, Required, SelectorIndex};
-use semantics::selectors::Test;
 
 use crate::model::{AffinityTerm, PodInfo};
 
 /// What a selector requires of the objects in `scope`.
 pub fn required(scope: Required, selector: &Selector) -> Required {
     let Some(requirements) = selector.requirements() else { return Required::nothing() };
-    requirements.iter().fold(scope, |all, requirement| match &requirement.test {
-        Test::In(values) => all.one_of(&requirement.key, values),
-        Test::Exists | Test::Gt(_) | Test::Lt(_) => all.exists(&requirement.key),
-        Test::NotIn(_) | Test::DoesNotExist => all,
+    requirements.iter().fold(scope, |all, requirement| match requirement.operator() {
+        Operator::In | Operator::Equals | Operator::DoubleEquals => all.one_of(requirement.key(), requirement.values()),
+        Operator::Exists | Operator::GreaterThan | Operator::LessThan => all.exists(requirement.key()),
+        Operator::NotIn | Operator::NotEquals | Operator::DoesNotExist => all,
     })
 }
 

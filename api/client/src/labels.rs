@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use api::labels::Selector;
+use api::labels::Operator;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::Commons;
 
 /// What has values by key, as selectors ask for them.
-pub trait Lookup {
+pub trait Lookup: api::labels::Labels {
     fn value(&self, key: &str) -> Option<&str>;
 }
 
@@ -22,9 +22,13 @@ impl Lookup for BTreeMap<String, String> {
 
 /// Whether a selector matches labels. None selects nothing, an empty one everything. The API
 /// refuses what cannot be read.
-pub fn selects(selector: Option<&LabelSelector>, labels: &BTreeMap<String, String>) -> bool {
-    let Some(Ok(value)) = selector.map(json::to_value) else { return false };
-    Selector::from_label_selector(Some(&value)).is_ok_and(|selector| selector.matches(labels))
+pub fn selects(selector: Option<&LabelSelector>, labels: &impl Lookup) -> bool {
+    let Some(selector) = selector else { return false };
+    semantics::selectors::missing_label(selector.match_labels.iter().flatten(), labels).is_none()
+        && selector.match_expressions.iter().flatten().all(|it| {
+            let (values, value) = (it.values.as_deref().unwrap_or_default(), labels.value(&it.key));
+            Operator::of_label_selector(&it.operator).is_some_and(|operator| operator.holds(values, value))
+        })
 }
 
 /// Labels as one text, `app=web,tier=front`, in the order of their keys. Neither `=` nor `,` can be in a label.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use api::labels::{Operator, Requirement};
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-pub use semantics::selectors::NodeTerm;
-use semantics::selectors::{Requirement, Test};
+pub use semantics::selectors::{NodeTerm, fits_node, map_selects, matches_any};
 
 use crate::Lookup;
 
@@ -27,10 +27,10 @@ impl Selector {
             .match_labels
             .iter()
             .flatten()
-            .map(|(key, value)| Some(Requirement { key: key.clone(), test: Test::In(vec![value.clone()]) }));
+            .map(|(key, value)| Requirement::lenient(key, Operator::In, vec![value.clone()]));
         let listed = selector.match_expressions.iter().flatten().map(|requirement| {
-            let values = requirement.values.as_deref().unwrap_or_default();
-            Requirement::parse(&requirement.key, &requirement.operator, values)
+            let values = requirement.values.clone().unwrap_or_default();
+            Requirement::lenient(&requirement.key, Operator::of_label_selector(&requirement.operator)?, values)
         });
         Self(equal.chain(listed).collect())
     }
@@ -52,7 +52,7 @@ impl Selector {
     /// One more condition: the label has this value.
     pub fn and(mut self, key: &str, value: &str) -> Self {
         if let Some(requirements) = &mut self.0 {
-            requirements.push(Requirement { key: key.to_owned(), test: Test::In(vec![value.to_owned()]) });
+            requirements.extend(Requirement::lenient(key, Operator::In, vec![value.to_owned()]));
         }
         self
     }
@@ -60,7 +60,7 @@ impl Selector {
     /// One more condition: the label has not this value.
     pub fn and_not(mut self, key: &str, value: &str) -> Self {
         if let Some(requirements) = &mut self.0 {
-            requirements.push(Requirement { key: key.to_owned(), test: Test::NotIn(vec![value.to_owned()]) });
+            requirements.extend(Requirement::lenient(key, Operator::NotIn, vec![value.to_owned()]));
         }
         self
     }
@@ -72,15 +72,15 @@ impl Selector {
 
     /// The labels, as key and value, that every selected object has.
     pub fn required_labels(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.iter().flatten().filter_map(|requirement| match &requirement.test {
-            Test::In(values) if values.len() == 1 => Some((requirement.key.as_str(), values[0].as_str())),
+        self.0.iter().flatten().filter_map(|requirement| match (requirement.operator(), requirement.values()) {
+            (Operator::In, [value]) => Some((requirement.key(), value.as_str())),
             _ => None,
         })
     }
 
     pub fn matches(&self, labels: &impl Lookup) -> bool {
         let Some(requirements) = &self.0 else { return false };
-        requirements.iter().all(|requirement| requirement.holds(labels.value(&requirement.key)))
+        requirements.iter().all(|requirement| requirement.holds(labels.value(requirement.key())))
     }
 
     /// Whether it selects everything.
@@ -93,8 +93,8 @@ impl Selector {
 pub fn node_term(term: &NodeSelectorTerm) -> NodeTerm {
     let parse = |list: &Option<Vec<NodeSelectorRequirement>>| -> Option<Vec<Requirement>> {
         let each = list.iter().flatten().map(|requirement| {
-            let values = requirement.values.as_deref().unwrap_or_default();
-            Requirement::parse(&requirement.key, &requirement.operator, values)
+            let values = requirement.values.clone().unwrap_or_default();
+            Requirement::lenient(&requirement.key, Operator::of_node_selector(&requirement.operator)?, values)
         });
         each.collect()
     };
@@ -127,6 +127,32 @@ mod tests {
         for (term, expected) in cases {
             let parsed = node_term(&serde_json::from_value(term.clone()).unwrap());
             assert_eq!(parsed.matches("n1", &labels), expected, "{term}");
+        }
+    }
+
+    #[test]
+    fn every_form_of_a_label_selector_matches_alike() {
+        let labels: Labels = [("a".to_owned(), "5".to_owned())].into();
+        let one = |key: &str, operator: &str, values: &[&str]| {
+            json!({"matchExpressions": [{"key": key, "operator": operator, "values": values}]})
+        };
+        for (selector, expected) in [
+            (json!({}), true),
+            (json!({"matchLabels": {"a": "5"}}), true),
+            (json!({"matchLabels": {"a": "6"}}), false),
+            (one("a", "In", &["9", "7", "5"]), true),
+            (one("b", "NotIn", &["5"]), true),
+            (one("a", "Exists", &[]), true),
+            (one("a", "DoesNotExist", &[]), false),
+            (one("a", "NotIn", &[]), false),
+            (one("a", "Exists", &["5"]), false),
+            (one("a", "Gt", &["4"]), false),
+        ] {
+            let typed: LabelSelector = serde_json::from_value(selector.clone()).unwrap();
+            let checked = api::labels::Selector::from_label_selector(Some(&json::to_value(&typed).unwrap()));
+            assert_eq!(checked.is_ok_and(|it| it.matches(&labels)), expected, "{selector}");
+            assert_eq!(Selector::of(Some(&typed)).matches(&labels), expected, "{selector}");
+            assert_eq!(crate::labels::selects(Some(&typed), &labels), expected, "{selector}");
         }
     }
 

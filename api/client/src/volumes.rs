@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVo
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use kube::{Resource, ResourceExt};
+use semantics::claims::{CLASS_ANNOTATION, Mismatch, Terms, mismatch, mismatch_in_any_class};
 
 use crate::labels::selects;
 
@@ -23,8 +24,6 @@ pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// `volumeBindingMode` of classes whose claims wait for a Pod.
 pub const WAIT_FOR_CONSUMER: &str = "WaitForFirstConsumer";
 
-const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-
 /// Whether a class's `allowedTopologies` include a node, whose labels `label` reads. An empty term includes none.
 pub fn allows_topology<'a>(class: &StorageClass, label: impl Fn(&str) -> Option<&'a String>) -> bool {
     let terms = class.allowed_topologies.as_deref().unwrap_or_default();
@@ -33,18 +32,18 @@ pub fn allows_topology<'a>(class: &StorageClass, label: impl Fn(&str) -> Option<
     terms.is_empty() || alternatives.any(|all| !all.is_empty() && all.iter().all(|one| has(&one.key, &one.values)))
 }
 
-fn class(annotations: &std::collections::BTreeMap<String, String>, field: Option<&String>) -> String {
-    annotations.get(CLASS_ANNOTATION).or(field).cloned().unwrap_or_default()
+fn class<'a>(annotations: &'a std::collections::BTreeMap<String, String>, field: Option<&'a String>) -> &'a str {
+    annotations.get(CLASS_ANNOTATION).or(field).map_or("", String::as_str)
 }
 
 /// The claim's StorageClass; empty for none.
 pub fn class_of_claim(claim: &PersistentVolumeClaim) -> String {
-    class(claim.annotations(), claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref()))
+    class(claim.annotations(), claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref())).to_owned()
 }
 
 /// The volume's StorageClass; empty for none.
 pub fn class_of_volume(volume: &PersistentVolume) -> String {
-    class(volume.annotations(), volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref()))
+    class(volume.annotations(), volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref())).to_owned()
 }
 
 /// Whether the `local-path` provisioner created the volume.
@@ -124,22 +123,31 @@ fn modes_of_volume(volume: &PersistentVolume) -> &[String] {
     modes(volume.spec.as_ref().and_then(|spec| spec.access_modes.as_ref()))
 }
 
-fn has_modes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    let wanted = modes(claim.spec.as_ref().and_then(|spec| spec.access_modes.as_ref()));
-    wanted.iter().all(|mode| modes_of_volume(volume).contains(mode))
+fn requested(claim: &PersistentVolumeClaim) -> Terms<'_> {
+    let spec = claim.spec.as_ref();
+    Terms {
+        storage: asked(claim),
+        class: class(claim.annotations(), spec.and_then(|spec| spec.storage_class_name.as_ref())),
+        attributes_class: spec.and_then(|spec| spec.volume_attributes_class_name.as_deref()).unwrap_or_default(),
+        volume_mode: spec.and_then(|spec| spec.volume_mode.as_deref()).unwrap_or_default(),
+        access_modes: modes(spec.and_then(|spec| spec.access_modes.as_ref())).iter().map(String::as_str).collect(),
+    }
+}
+
+fn offered(volume: &PersistentVolume) -> Terms<'_> {
+    let spec = volume.spec.as_ref();
+    Terms {
+        storage: capacity(volume),
+        class: class(volume.annotations(), spec.and_then(|spec| spec.storage_class_name.as_ref())),
+        attributes_class: spec.and_then(|spec| spec.volume_attributes_class_name.as_deref()).unwrap_or_default(),
+        volume_mode: spec.and_then(|spec| spec.volume_mode.as_deref()).unwrap_or_default(),
+        access_modes: modes(spec.and_then(|spec| spec.access_modes.as_ref())).iter().map(String::as_str).collect(),
+    }
 }
 
 /// Whether both are file systems, or both block devices.
 pub fn has_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    let mode = |mode: Option<&String>| mode.map_or("Filesystem", String::as_str).to_owned();
-    mode(volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_ref()))
-        == mode(claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_ref()))
-}
-
-fn has_attributes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
-    let set = |class: Option<&String>| class.map_or("", String::as_str).to_owned();
-    set(volume.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_ref()))
-        == set(claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_ref()))
+    offered(volume).mode() == requested(claim).mode()
 }
 
 /// Whether a volume that the claim names will do.
@@ -147,18 +155,18 @@ fn has_attributes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> b
 /// # Errors
 /// Why not, in upstream's words.
 pub fn satisfies(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), String> {
-    let checks = [
-        (
-            volume.meta().deletion_timestamp.is_none(),
-            format!("the volume is marked for deletion {:?}", volume.name_any()),
-        ),
-        (capacity(volume) >= asked(claim), "requested PV is too small".to_owned()),
-        (class_of_volume(volume) == class_of_claim(claim), "storageClassName does not match".to_owned()),
-        (has_attributes(volume, claim), "volumeAttributesClassName does not match".to_owned()),
-        (has_mode(volume, claim), "incompatible volumeMode".to_owned()),
-        (has_modes(volume, claim), "incompatible accessMode".to_owned()),
-    ];
-    checks.into_iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, why)| Err(why))
+    if volume.meta().deletion_timestamp.is_some() {
+        return Err(format!("the volume is marked for deletion {:?}", volume.name_any()));
+    }
+    let why = match mismatch(&requested(claim), &offered(volume)) {
+        None => return Ok(()),
+        Some(Mismatch::TooSmall) => "requested PV is too small",
+        Some(Mismatch::Class) => "storageClassName does not match",
+        Some(Mismatch::AttributesClass) => "volumeAttributesClassName does not match",
+        Some(Mismatch::VolumeMode) => "incompatible volumeMode",
+        Some(Mismatch::AccessMode(_)) => "incompatible accessMode",
+    };
+    Err(why.to_owned())
 }
 
 /// Whether the volume's labels are those that the claim selects.
@@ -176,12 +184,9 @@ pub fn best<'v>(
     reaches: Option<&dyn Fn(&PersistentVolume) -> bool>,
     waits: bool,
 ) -> Option<&'v Arc<PersistentVolume>> {
+    let wanted = requested(claim);
     let could_be = |volume: &PersistentVolume| {
-        volume.meta().deletion_timestamp.is_none()
-            && capacity(volume) >= asked(claim)
-            && has_mode(volume, claim)
-            && has_attributes(volume, claim)
-            && has_modes(volume, claim)
+        volume.meta().deletion_timestamp.is_none() && mismatch_in_any_class(&wanted, &offered(volume)).is_none()
     };
     let is_near = |volume: &PersistentVolume| reaches.is_none_or(|reaches| reaches(volume));
     if let Some(promised) = volumes.iter().find(|volume| is_of(volume, claim) && could_be(volume)) {
@@ -190,12 +195,11 @@ pub fn best<'v>(
     if reaches.is_none() && waits {
         return None;
     }
-    let class = class_of_claim(claim);
     let free = volumes.iter().filter(|volume| {
         claimant(volume).is_none()
             && volume.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Available"))
-            && class_of_volume(volume) == class
-            && could_be(volume)
+            && volume.metadata.deletion_timestamp.is_none()
+            && mismatch(&wanted, &offered(volume)).is_none()
             && is_selected(volume, claim)
             && is_near(volume)
     });

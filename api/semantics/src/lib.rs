@@ -4,6 +4,7 @@
 //! cannot disagree. Every function accepts objects that were not validated, because `cox why -f` reads them from files.
 
 pub mod autoscaling;
+pub mod claims;
 pub mod compose;
 pub mod environment;
 pub mod expand;

@@ -1,67 +1,27 @@
-//! Node selector terms, and the requirements that they share with label selectors. Nothing here validates names.
+//! Node affinity, and selectors that are a plain map of labels. Nothing here validates names.
 
-use api::labels::Labels;
+use api::labels::{Labels, Operator, Requirement};
 use views::List;
 use views::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 
-/// An operator with its values, which are sorted.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Test {
-    In(Vec<String>),
-    NotIn(Vec<String>),
-    Exists,
-    DoesNotExist,
-    Gt(i64),
-    Lt(i64),
+/// The first of the `required` labels that is absent or has another value.
+pub fn missing_label<S: AsRef<str>>(
+    required: impl IntoIterator<Item = (S, S)>,
+    labels: &impl Labels,
+) -> Option<(S, S)> {
+    required.into_iter().find(|(key, value)| labels.get(key.as_ref()) != Some(value.as_ref()))
 }
 
-/// One condition on one label or field.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Requirement {
-    pub key: String,
-    pub test: Test,
+/// Whether the selector of a Service or ReplicationController matches. An empty one matches nothing.
+pub fn map_selects<S: AsRef<str>>(selector: impl IntoIterator<Item = (S, S)>, labels: &impl Labels) -> bool {
+    let mut required = selector.into_iter().peekable();
+    required.peek().is_some() && missing_label(required, labels).is_none()
 }
 
-impl Requirement {
-    /// `None` for an unknown operator, or a comparison without a number.
-    pub fn parse(key: &str, operator: &str, values: &[String]) -> Option<Self> {
-        let number = || values.first().and_then(|value| value.parse().ok());
-        let sorted = || {
-            let mut values = values.to_vec();
-            values.sort_unstable();
-            values
-        };
-        let test = match operator {
-            "In" => Test::In(sorted()),
-            "NotIn" => Test::NotIn(sorted()),
-            "Exists" => Test::Exists,
-            "DoesNotExist" => Test::DoesNotExist,
-            "Gt" => Test::Gt(number()?),
-            "Lt" => Test::Lt(number()?),
-            _ => return None,
-        };
-        Some(Self { key: key.to_owned(), test })
-    }
-
-    /// As [`Requirement::parse`], from a view.
-    pub fn of(requirement: NodeSelectorRequirement<'_>) -> Option<Self> {
-        let values: Vec<String> = requirement.values().iter().map(str::to_owned).collect();
-        Self::parse(requirement.key(), requirement.operator(), &values)
-    }
-
-    /// Whether it holds for this value of its key. `None` means that the key is absent.
-    pub fn holds(&self, value: Option<&str>) -> bool {
-        let number = || value.and_then(|value| value.parse::<i64>().ok());
-        let is_in = |values: &[String]| value.is_some_and(|it| values.binary_search_by(|v| v.as_str().cmp(it)).is_ok());
-        match &self.test {
-            Test::In(values) => is_in(values),
-            Test::NotIn(values) => !is_in(values),
-            Test::Exists => value.is_some(),
-            Test::DoesNotExist => value.is_none(),
-            Test::Gt(bound) => number().is_some_and(|n| n > *bound),
-            Test::Lt(bound) => number().is_some_and(|n| n < *bound),
-        }
-    }
+/// A requirement of a node selector. `None` for an unknown operator, or a number of values that does not suit it.
+pub fn node_requirement(requirement: NodeSelectorRequirement<'_>) -> Option<Requirement> {
+    let values = requirement.values().iter().map(str::to_owned).collect();
+    Requirement::lenient(requirement.key(), Operator::of_node_selector(requirement.operator())?, values)
 }
 
 /// One term of a node selector: all its requirements must hold. An empty or invalid term matches no node.
@@ -76,23 +36,68 @@ impl NodeTerm {
 
     /// As [`NodeTerm::new`], from a view.
     pub fn of(term: NodeSelectorTerm<'_>) -> Self {
-        let parse = |list: List<'_, NodeSelectorRequirement<'_>>| list.iter().map(Requirement::of).collect();
+        let parse = |list: List<'_, NodeSelectorRequirement<'_>>| list.iter().map(node_requirement).collect();
         Self::new(parse(term.match_expressions()), parse(term.match_fields()))
     }
 
     /// Whether it matches the node with this name and these labels. The only field is `metadata.name`.
     pub fn matches(&self, name: &str, labels: &impl Labels) -> bool {
         let Some((on_labels, on_fields)) = &self.0 else { return false };
-        on_labels.iter().all(|it| it.holds(labels.get(&it.key)))
-            && on_fields.iter().all(|it| it.key == "metadata.name" && it.holds(Some(name)))
+        on_labels.iter().all(|it| it.matches(labels))
+            && on_fields.iter().all(|it| it.key() == "metadata.name" && it.holds(Some(name)))
     }
+}
+
+/// Whether a node satisfies a required node affinity, of a Pod or a volume: one matching term is enough.
+pub fn matches_any(terms: &[NodeTerm], name: &str, labels: &impl Labels) -> bool {
+    terms.iter().any(|term| term.matches(name, labels))
+}
+
+/// Whether a node satisfies both a Pod's `nodeSelector` and, if it has one, its required node affinity.
+pub fn fits_node<S: AsRef<str>>(
+    node_selector: impl IntoIterator<Item = (S, S)>,
+    affinity: Option<&[NodeTerm]>,
+    name: &str,
+    labels: &impl Labels,
+) -> bool {
+    missing_label(node_selector, labels).is_none() && affinity.is_none_or(|terms| matches_any(terms, name, labels))
 }
 
 /// The nodes that match any term of a selector.
 pub fn select_nodes<'n>(selector: NodeSelector<'_>, nodes: impl Iterator<Item = Node<'n>>) -> Vec<Node<'n>> {
     let terms: Vec<NodeTerm> = selector.node_selector_terms().iter().map(NodeTerm::of).collect();
-    let is_selected = |node: &Node<'_>| {
-        terms.iter().any(|term| term.matches(node.metadata().name(), &node.metadata().labels().json().as_object()))
-    };
+    let is_selected =
+        |node: &Node<'_>| matches_any(&terms, node.metadata().name(), &node.metadata().labels().json().as_object());
     nodes.filter(is_selected).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_empty_map_selects_no_pod_but_every_node() {
+        let value = json!({"a": "1", "b": "2"});
+        let (labels, empty): (_, [(&str, &str); 0]) = (value.as_object(), []);
+        assert!(!map_selects(empty, &labels));
+        assert!(fits_node(empty, None, "n", &labels));
+        assert!(map_selects([("a", "1")], &labels));
+        assert_eq!(missing_label([("a", "1"), ("b", "3"), ("c", "")], &labels), Some(("b", "3")));
+    }
+
+    #[test]
+    fn a_node_needs_the_selector_and_one_valid_term() {
+        let term = |operator: &str, values: json::Value| {
+            let term = json!({"matchExpressions": [{"key": "a", "operator": operator, "values": values}]});
+            NodeTerm::of(NodeSelectorTerm::of(&term))
+        };
+        let value = json!({"a": "5"});
+        let fits = |wanted: &str, terms: &[NodeTerm]| fits_node([("a", wanted)], Some(terms), "n", &value.as_object());
+        assert!(fits("5", &[term("Lt", json!(["5"])), term("In", json!(["9", "5", "1"]))]));
+        assert!(!fits("6", &[term("Gt", json!(["4"]))]));
+        assert!(!fits("5", &[]));
+        assert!(!fits("5", &[term("NotIn", json!([])), term("Gt", json!(["1", "2"])), term("Near", json!(["5"]))]));
+    }
 }

@@ -74,13 +74,7 @@ impl Scope {
     }
 
     fn selects(&self, value: Option<&String>) -> bool {
-        let listed = || value.is_some_and(|value| self.values.contains(value));
-        match self.operator.as_str() {
-            "Exists" => value.is_some(),
-            "DoesNotExist" => value.is_none(),
-            "In" => listed(),
-            "NotIn" => !listed(),
-            _ => false,
-        }
+        crate::labels::Operator::of_label_selector(&self.operator)
+            .is_some_and(|operator| operator.holds(&self.values, value.map(String::as_str)))
     }
 }

@@ -25,7 +25,7 @@ mod states;
 pub use conditions::{Condition, ConditionStatus, ConditionType, Conditions};
 pub use field::{Field, Fields, IntOrString, List, Map, Scalar};
 pub use json::{Map as JsonMap, Value};
-pub use object::{Object, ObjectList};
+pub use object::{Object, ObjectList, node_readiness};
 pub use states::{ClaimPhase, NamespacePhase, PodPhase, RestartPolicy, ServiceType, VolumePhase};
 
 /// The label of a server's Node.

@@ -2,7 +2,7 @@
 
 use crate::core::v1::{Node, Pod};
 use crate::meta::v1::{ListMeta, ObjectMeta, OwnerReference};
-use crate::{ConditionType, Conditions, List, PodPhase};
+use crate::{ConditionStatus, ConditionType, Conditions, List, PodPhase};
 
 crate::view! {
     /// What all kinds have in common.
@@ -50,9 +50,18 @@ impl Pod<'_> {
     }
 }
 
+/// The status of a Node's Ready condition, given the type and status of each of its conditions. As upstream, the first
+/// of that type counts. `None` if the kubelet has not reported yet.
+pub fn node_readiness<'a>(mut conditions: impl Iterator<Item = (&'a str, &'a str)>) -> Option<ConditionStatus> {
+    let (_, status) = conditions.find(|(type_, _)| *type_ == ConditionType::Ready.as_str())?;
+    ConditionStatus::parse(status)
+}
+
 impl Node<'_> {
     /// Whether its Ready condition is true.
     pub fn is_ready(self) -> bool {
-        self.status().conditions().is_true(ConditionType::Ready)
+        let conditions = self.status().conditions().iter();
+        let pairs = conditions.map(|it| (it.type_(), it.status().map_or("", ConditionStatus::as_str)));
+        node_readiness(pairs) == Some(ConditionStatus::True)
     }
 }

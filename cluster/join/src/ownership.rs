@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use apiserver_auth::pki::machine_key::{ADDRESS_ANNOTATION, ID_ANNOTATION};
+use client::nodes::is_unreachable;
 use client::{Api, Informer, watch};
 use config::data_dir::place;
 use controller_manager::NameHolder;
@@ -323,11 +324,6 @@ fn judge(holder: &NameHolder, id: &str, address: &str) -> Verdict {
 
 fn reports(node: &Node, address: &str) -> bool {
     node.status.iter().flat_map(|status| status.addresses.iter().flatten()).any(|it| it.address == address)
-}
-
-fn is_unreachable(node: &Node) -> bool {
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use client::selectors::{NodeTerm, node_terms};
+use client::selectors::{NodeTerm, fits_node, node_terms};
 use client::taints::tolerates;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Node, PodSpec, Taint, Toleration};
@@ -58,8 +58,7 @@ impl<'a> Placement<'a> {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let labels = node.metadata.labels.as_ref().unwrap_or(&NO_LABELS);
         let selected = self.node_name.is_none_or(|only| only == name)
-            && self.node_selector.iter().all(|(key, value)| labels.get(key) == Some(value))
-            && self.affinity.as_ref().is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)));
+            && fits_node(self.node_selector, self.affinity.as_deref(), name, labels);
         let is_tolerated = |taint| self.tolerations.iter().any(|toleration| tolerates(toleration, taint));
         let repels = |effect: &str| taints(node).iter().any(|taint| taint.effect == effect && !is_tolerated(taint));
         if !selected || repels("NoExecute") {

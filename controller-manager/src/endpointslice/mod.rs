@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use api::NamespacedName;
 use client::informer::{Change, key_of};
-use client::{Api, EventType, Lookup as _, Recorder, WorkQueue};
+use client::selectors::map_selects;
+use client::{Api, EventType, Recorder, WorkQueue};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Client;
@@ -71,9 +72,7 @@ pub fn start(context: &Arc<Context>) {
 pub fn is_selected(service: &Service, pod: &Pod) -> bool {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     service.metadata.namespace.as_deref() == Some(&*pod.namespace)
-        && selector.is_some_and(|selector| {
-            !selector.is_empty() && selector.iter().all(|(key, value)| pod.labels.value(key) == Some(value))
-        })
+        && selector.is_some_and(|selector| map_selects(selector, &pod.labels))
 }
 
 /// The Pods that a Service selects, ordered by name.

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use client::load_balancer::{self, PortConflicts};
 use k8s_openapi::api::core::v1::Node as ApiNode;
 use kube::ResourceExt as _;
-use views::{ConditionStatus, ConditionType};
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
@@ -28,14 +27,11 @@ impl Node {
             let all = status.iter().flat_map(|status| status.addresses.iter().flatten());
             all.filter(|address| address.type_ == kind).filter_map(|address| address.address.parse().ok()).collect()
         };
-        let mut conditions = status.iter().flat_map(|status| status.conditions.iter().flatten());
         Self {
             name: node.name_any(),
             internal_ips: addresses("InternalIP"),
             external_ips: addresses("ExternalIP"),
-            is_ready: conditions.any(|condition| {
-                condition.type_ == ConditionType::Ready.as_str() && condition.status == ConditionStatus::True.as_str()
-            }),
+            is_ready: client::nodes::is_ready(node),
             is_excluded: node.labels().contains_key(EXCLUDED) || node.metadata.deletion_timestamp.is_some(),
             kubelet_port: status.and_then(|it| Some(it.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port)),
             conflicts: load_balancer::conflicts(node),

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 
 use client::informer::key_of;
 use client::load_balancer::is_granted;
+use client::selectors::map_selects;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
@@ -167,9 +168,7 @@ impl<'a> Owners<'a> {
 }
 
 fn selects(service: &Service, pod: &Pod) -> bool {
-    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()).filter(|all| !all.is_empty());
-    let has_label =
-        |(key, value): (&String, &String)| pod.labels.iter().any(|own| own == (key.as_str(), value.as_str()));
+    let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     service.metadata.namespace.as_deref() == Some(pod.namespace.as_str())
-        && selector.is_some_and(|selector| selector.iter().all(has_label))
+        && selector.is_some_and(|selector| map_selects(selector, &pod.labels))
 }

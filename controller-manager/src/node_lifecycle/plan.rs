@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+pub use client::nodes::is_ready;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, PodCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -44,11 +45,6 @@ pub fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
 
 fn status<'a>(node: &'a Node, kind: &str) -> &'a str {
     condition(node, kind).map_or("", |condition| condition.status.as_str())
-}
-
-/// Whether the Node's `Ready` condition is true.
-pub fn is_ready(node: &Node) -> bool {
-    status(node, ConditionType::Ready.as_str()) == ConditionStatus::True.as_str()
 }
 
 /// The deprecated OS and architecture labels that are missing or differ from the stable ones.

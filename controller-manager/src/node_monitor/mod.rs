@@ -24,10 +24,8 @@ use plan::{Evidence, Path, Peer, Verdict};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use views::{ConditionStatus, ConditionType};
 
 use crate::node_lifecycle::NAME;
-use crate::node_lifecycle::plan::condition;
 use crate::{Clients, IDENTITY};
 
 /// Checks in progress at once. Each holds up to three connections to witnesses.
@@ -57,8 +55,7 @@ impl From<Node> for Target {
         let is_probed = features.any(|feature| feature == reachability::FEATURE) && !reachability::is_down(&node);
         Self {
             name: node.name_any(),
-            is_ready: condition(&node, ConditionType::Ready.as_str())
-                .is_some_and(|ready| ready.status == ConditionStatus::True.as_str()),
+            is_ready: client::nodes::is_ready(&node),
             is_server: node.labels().contains_key(views::CONTROL_PLANE_LABEL),
             addresses: if is_probed { reachability::addresses(&node) } else { Vec::new() },
         }

@@ -33,10 +33,8 @@ pub fn judge(pod: &Pod, node: Option<&Node>) -> Option<Why> {
 
 /// Not ready, and tainted as out of service by an administrator.
 pub fn is_out_of_service(node: &Node) -> bool {
-    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
-    let ready = conditions.into_iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True");
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
-    !ready && taints.into_iter().flatten().any(|taint| taint.key == OUT_OF_SERVICE)
+    !client::nodes::is_ready(node) && taints.into_iter().flatten().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
 /// The ended Pods beyond the threshold: evicted ones first, then the oldest.

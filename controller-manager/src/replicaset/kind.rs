@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use client::selectors::map_selects;
 use client::{FromJson, Informer, Lookup, ToJson};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetSpec, ReplicaSetStatus};
@@ -63,9 +64,7 @@ impl Kind for ReplicationController {
 
     fn selects(&self, labels: &impl Lookup) -> bool {
         let selector = self.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-        selector.is_some_and(|selector| {
-            !selector.is_empty() && selector.iter().all(|(key, value)| labels.value(key) == Some(value))
-        })
+        selector.is_some_and(|selector| map_selects(selector, labels))
     }
 
     fn view(object: &Arc<Self>) -> Arc<ReplicaSet> {

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result, anyhow};
+use client::selectors::matches_any;
 use serde::Deserialize;
 use views::core::v1;
-use views::{ConditionType, ObjectList, Value, VolumePhase};
+use views::{ObjectList, Value, VolumePhase};
 use volume_api::standby::{Phase, STATE_ANNOTATION, State};
 
 use crate::hosts::{Host, refuse};
@@ -157,7 +158,7 @@ impl Node {
         let ip = internal.and_then(|address| address.address().parse().ok());
         let is_left_cordoned = drain::has_cordoned(node) && !reboot::is_pending(node);
         let is_server = node.metadata().labels().contains_key(SERVER_LABEL);
-        let is_ready = node.status().conditions().is_true(ConditionType::Ready);
+        let is_ready = node.is_ready();
         Self { ip, is_ready, lacks_plugin: health::lacks_plugin(node), is_server, is_left_cordoned }
     }
 }
@@ -174,13 +175,12 @@ impl Volume {
         let terms = client::selectors::node_terms(Some(&selector))?;
         let reaching = nodes.iter().map(|node| node.metadata()).filter(|node| {
             let labels = node.labels().json().as_object();
-            terms.iter().any(|term| term.matches(node.name(), &labels))
+            matches_any(&terms, node.name(), &labels)
         });
         // A server whose Node was deleted still has its volumes, and its removal would erase them.
         let unregistered = members.iter().map(|member| member.name.clone()).filter(|name| {
             let labels = client::selectors::Labels::from([("kubernetes.io/hostname".to_owned(), name.clone())]);
-            nodes.iter().all(|node| node.metadata().name() != name.as_str())
-                && terms.iter().any(|term| term.matches(name, &labels))
+            nodes.iter().all(|node| node.metadata().name() != name.as_str()) && matches_any(&terms, name, &labels)
         });
         let (name, claim) = (volume.metadata().name(), spec.claim_ref());
         let description = match claim.name() {

@@ -7,7 +7,7 @@ use api::NamespacedName;
 use client::informer::key_of;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1 as core;
-use views::{ConditionStatus, ConditionType, PodPhase};
+use views::PodPhase;
 
 use super::model::{Exposure, Service};
 
@@ -39,16 +39,12 @@ pub struct Node {
 
 impl From<core::Node> for Node {
     fn from(node: core::Node) -> Self {
+        let is_ready = client::nodes::is_ready(&node);
         let (meta, status) = (node.metadata, node.status.unwrap_or_default());
         let addresses = |kind: &str| {
             let of_kind = status.addresses.iter().flatten().filter(|address| address.type_ == kind);
             of_kind.filter_map(|address| address.address.parse().ok()).collect()
         };
-        let is_ready = status
-            .conditions
-            .iter()
-            .flatten()
-            .any(|it| it.type_ == ConditionType::Ready.as_str() && it.status == ConditionStatus::True.as_str());
         let is_excluded = meta.labels.is_some_and(|labels| labels.contains_key(EXCLUDED));
         let has_feature = |name: &str| status.declared_features.iter().flatten().any(|feature| feature == name);
         let takes_traffic = is_ready && has_feature(FEATURE) && !is_excluded && meta.deletion_timestamp.is_none();

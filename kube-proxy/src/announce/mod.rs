@@ -27,7 +27,7 @@ use client::{EventType, Recorder};
 use k8s_openapi::api::core::v1::{Node as ApiNode, ObjectReference};
 use kube::{Client, ResourceExt as _};
 use tokio::sync::watch;
-use views::{ConditionStatus, ConditionType};
+use views::ConditionStatus;
 
 use crate::config::Config;
 use crate::index::Index;
@@ -64,11 +64,8 @@ struct Input {
 /// Whether a node takes traffic from outside. `Ready=Unknown` does not count against it: a node sees that about itself
 /// only when it is about to report again.
 pub fn is_eligible(node: &ApiNode) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     !node.labels().contains_key("node.kubernetes.io/exclude-from-external-load-balancers")
-        && !conditions.any(|condition| {
-            condition.type_ == ConditionType::Ready.as_str() && condition.status == ConditionStatus::False.as_str()
-        })
+        && client::nodes::readiness(node) != Some(ConditionStatus::False)
 }
 
 /// Whether the node's rules would serve outside traffic to the Service.

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::Context;
+use client::nodes::is_unreachable;
 use client::{Api, Watch};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Service, ServicePort, ServiceSpec};
@@ -67,12 +68,6 @@ fn service(cluster_ip: IpAddr, target: u16) -> Service {
     }
 }
 
-/// Whether the control plane has lost the node. One that says itself that it is not ready still answers.
-fn is_lost(node: &Node) -> bool {
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
-}
-
 /// The slice that leads to a node's server. It belongs to the Node and goes with it.
 fn slice(node: &Node, addr: SocketAddr) -> Option<EndpointSlice> {
     let node_name = node.name_any();
@@ -83,7 +78,7 @@ fn slice(node: &Node, addr: SocketAddr) -> Option<EndpointSlice> {
         ..EndpointPort::default()
     };
     let family = if addr.is_ipv4() { "IPv4" } else { "IPv6" };
-    let up = Some(!is_lost(node));
+    let up = Some(!is_unreachable(node));
     let endpoint = Endpoint {
         addresses: vec![addr.ip().to_string()],
         conditions: Some(EndpointConditions { ready: up, serving: up, terminating: Some(false) }),

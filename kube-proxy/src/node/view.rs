@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::Node as ApiNode;
 use util::cidr::IpNet;
 use util::sort::Sort;
-use views::{ConditionStatus, ConditionType};
 
 use super::{Mode, Settings};
 use crate::config::Config;
@@ -47,10 +46,7 @@ impl Peer {
         }
         let (ips, external_ips) = (addresses("InternalIP"), addresses("ExternalIP"));
         let settings = Settings::of(node);
-        let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let is_verifiable = settings.is_some()
-            && conditions
-                .any(|it| it.type_ == ConditionType::Ready.as_str() && it.status == ConditionStatus::True.as_str());
+        let is_verifiable = settings.is_some() && client::nodes::is_ready(node);
         let created = node.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
         let uid = node.metadata.uid.clone().unwrap_or_default();
         Self { name: name.to_owned(), uid, ips, external_ips, pod_cidrs, settings, is_verifiable, created }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ContainerPort, Node, NodeSelectorRequirement, NodeSelectorTerm, Pod};
+use client::selectors::{fits_node, node_terms};
+use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod};
 
 use crate::agent::Agent;
 use crate::counts::Count;
@@ -184,43 +185,13 @@ fn collide(a: &ContainerPort, b: &ContainerPort) -> bool {
 /// nodeSelector and required node affinity against the node's labels.
 fn affine(pod: &Pod, node: &Node) -> bool {
     let spec = spec::spec(pod);
-    let label = |key: &str| node.metadata.labels.as_ref().and_then(|l| l.get(key)).map(String::as_str);
-    if !spec.node_selector.iter().flatten().all(|(k, v)| label(k) == Some(v)) {
-        return false;
-    }
     let required = spec
         .affinity
         .as_ref()
         .and_then(|a| a.node_affinity.as_ref())
         .and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
-    required.is_none_or(|required| required.node_selector_terms.iter().any(|term| term_matches(term, node)))
-}
-
-fn term_matches(term: &NodeSelectorTerm, node: &Node) -> bool {
-    let label = |key: &str| node.metadata.labels.as_ref().and_then(|l| l.get(key)).map(String::as_str);
-    let name = node.metadata.name.as_deref();
-    let fields = term.match_fields.as_deref().unwrap_or_default();
-    let expressions = term.match_expressions.as_deref().unwrap_or_default();
-    if fields.is_empty() && expressions.is_empty() {
-        return false;
-    }
-    fields.iter().all(|r| r.key == "metadata.name" && holds(r, name))
-        && expressions.iter().all(|r| holds(r, label(&r.key)))
-}
-
-fn holds(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
-    let values = requirement.values.as_deref().unwrap_or_default();
-    let listed = value.is_some_and(|v| values.iter().any(|x| x == v));
-    let bound = || -> Option<(i64, i64)> { Some((value?.parse().ok()?, values.first()?.parse().ok()?)) };
-    match requirement.operator.as_str() {
-        "In" => listed,
-        "NotIn" => !listed,
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => bound().is_some_and(|(v, b)| v > b),
-        "Lt" => bound().is_some_and(|(v, b)| v < b),
-        _ => false,
-    }
+    let (name, labels) = (node.metadata.name.as_deref().unwrap_or_default(), node.metadata.labels.as_ref());
+    fits_node(spec.node_selector.iter().flatten(), node_terms(required).as_deref(), name, &labels)
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use k8s_openapi::api::core::v1::Node;
 use kubelet_runtime::cri::Image;
 use util::sort::Sort;
-use views::{ConditionStatus, ConditionType};
 
 use super::local::{LocalTag, Scope};
 use super::object::{FEATURE, Spec};
@@ -70,14 +69,9 @@ pub fn peers(nodes: &[Node], spec: &Spec, own_name: &str) -> Vec<Peer> {
     let rank = |node: &Node| {
         let (name, status) = (node.metadata.name.as_deref()?, node.status.as_ref()?);
         let serves = status.declared_features.iter().flatten().any(|feature| feature == FEATURE);
-        let is_ready = status
-            .conditions
-            .iter()
-            .flatten()
-            .any(|c| c.type_ == ConditionType::Ready.as_str() && c.status == ConditionStatus::True.as_str());
         let mut names = status.images.iter().flatten().flat_map(|image| &image.names);
         let lists_tag = names.any(|names| names.contains(&spec.tag));
-        let rank = match (name == spec.node, is_ready) {
+        let rank = match (name == spec.node, client::nodes::is_ready(node)) {
             _ if name == own_name || !serves => return None,
             (true, true) => 0,
             (false, true) => 2 - u8::from(lists_tag),

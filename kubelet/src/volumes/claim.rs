@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use client::selectors::node_terms;
+use client::selectors::{matches_any, node_terms};
 use client::{Api, volumes};
 use k8s_openapi::api::core::v1::{Container, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use kube::ResourceExt;
@@ -63,7 +63,7 @@ async fn check_affinity(agent: &Agent, volume: &PersistentVolume) -> Result<(), 
     };
     let (mut updates, name) = (agent.node.subscribe(), &agent.config.node_name);
     let node = updates.wait_for(Option::is_some).await.ok().and_then(|node| node.clone());
-    if node.is_some_and(|node| terms.iter().any(|term| term.matches(name, node.labels()))) {
+    if node.is_some_and(|node| matches_any(&terms, name, node.labels())) {
         return Ok(());
     }
     Err(format!("the volume's node affinity does not match node {name}"))

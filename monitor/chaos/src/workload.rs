@@ -6,6 +6,7 @@ use client::objects::{self, Objects, collection, with_query};
 use json::Value;
 use kube::Client;
 use semantics::autoscaling::is_asleep;
+use semantics::selectors::map_selects;
 use views::ConditionType;
 use views::apps::v1::{DaemonSet, Deployment};
 use views::autoscaling::v2::HorizontalPodAutoscaler;
@@ -115,10 +116,8 @@ impl Workload {
         let list = Objects::new(client.clone()).list(&collection("v1", Some(self.namespace()), "services")).await?;
         let labels = self.view().spec().template().metadata().labels();
         let selects = |service: &Service<'_>| {
-            let selector = service.spec().selector();
             !matches!(service.spec().cluster_ip(), "" | "None")
-                && !selector.is_empty()
-                && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+                && map_selects(service.spec().selector().iter(), &labels.json().as_object())
         };
         Ok(list.iter().map(Service::of).find(selects).map(|service| service.metadata().name().to_owned()))
     }

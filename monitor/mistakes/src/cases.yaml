@@ -211,6 +211,12 @@ Node/a: {metadata: {labels: {disk: ssd}}}
 --- # claim-does-not-fit-volume
 PersistentVolumeClaim/a: {spec: {volumeName: v, resources: {requests: {storage: «2Gi¦1Gi»}}}}
 PersistentVolume/v: {spec: {capacity: {storage: 1Gi}}}
+--- # claim-does-not-fit-volume
+PersistentVolumeClaim/a: {spec: {volumeName: v, volumeMode: «Block¦Filesystem»}}
+PersistentVolume/v: {spec: {}}
+--- # claim-does-not-fit-volume
+PersistentVolumeClaim/a: {spec: {volumeName: v, storageClassName: fast}}
+PersistentVolume/v: {spec: {storageClassName: slow«¦, claimRef: {namespace: here, name: a}»}}
 --- # selector-misses-pods
 container: {}
 Service/web: {spec: {selector: {app: «shpo¦other»}}}

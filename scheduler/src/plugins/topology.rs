@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use client::csi;
-use client::selectors::{Labels, node_terms};
+use client::selectors::{Labels, matches_any, node_terms};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
@@ -37,7 +37,7 @@ pub fn reaches(volume: &PersistentVolume, node: &NodeInfo) -> bool {
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
     let Some(terms) = node_terms(affinity.and_then(|affinity| affinity.required.as_ref())) else { return true };
     let labels = labels_for(volume, node);
-    terms.iter().any(|term| term.matches(&node.name, &*labels))
+    matches_any(&terms, &node.name, &*labels)
 }
 
 /// Whether a node is in the zones and regions that a volume's labels name, as `a__b` (upstream's VolumeZone). A node

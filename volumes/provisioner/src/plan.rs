@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::local_path::{ENFORCE_SIZE as ENFORCED, PROVISIONER};
+pub use client::nodes::is_ready;
 use client::volumes::{self, PROVISIONED_BY, SELECTED_NODE, is_local_path};
 use k8s_openapi::api::core::v1::{
     LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
@@ -262,11 +263,6 @@ pub fn is_on(volume: &PersistentVolume, node: &Node) -> bool {
     let mut wanted = terms.into_iter().flatten().flat_map(|term| term.match_expressions.iter().flatten());
     let hostname = node.labels().get(HOSTNAME).cloned().unwrap_or_else(|| node.name_any());
     wanted.any(|one| one.key == HOSTNAME && one.values.as_ref().is_some_and(|values| values.contains(&hostname)))
-}
-
-pub fn is_ready(node: &Node) -> bool {
-    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
-    conditions.into_iter().flatten().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 #[cfg(test)]

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
-use api::labels::Selector;
 use api::quantity::{Format, Quantity};
 use json::{Value, json};
 use semantics::autoscaling::{REQUESTS_IN_FLIGHT, REQUESTS_PER_SECOND};
+use semantics::selectors::map_selects;
 use views::ServiceType;
 use views::apps::v1::Deployment;
 use views::core::v1::Service;
@@ -107,9 +107,7 @@ fn template_labels(workload: &Value) -> Option<&json::Map> {
 }
 
 fn selects(service: Service<'_>, labels: &json::Map) -> bool {
-    let selector = service.spec().selector().json().as_object().filter(|selector| !selector.is_empty());
-    service.spec().type_() != Some(ServiceType::ExternalName)
-        && selector.is_some_and(|selector| Selector::from_map(selector).matches(labels))
+    service.spec().type_() != Some(ServiceType::ExternalName) && map_selects(service.spec().selector().iter(), labels)
 }
 
 /// The names of the namespace's Services that an Ingress or a Gateway route sends requests to.

@@ -1,6 +1,5 @@
 //! Whether a controller serves an Ingress: its class, and the nodes' ports 80 and 443.
 
-use views::ConditionType;
 use views::core::v1::{Container, ContainerPort};
 
 use super::{SLOW, VERY_SLOW, pod};
@@ -136,7 +135,7 @@ fn may_run(engine: &Engine<'_>, names: &[&str]) -> Option<bool> {
 
 /// The ports that the Ingress needs and that something else has on a node.
 fn taken_ports(engine: &Engine<'_>, ingress: &Object) -> Vec<Cause> {
-    let nodes = engine.world.list("Node", None).filter(|node| node.conditions().is_true(ConditionType::Ready));
+    let nodes = engine.world.list("Node", None).filter(|node| node.as_node().is_ready());
     let nodes: Vec<&Object> = nodes.collect();
     let ports: &[&str] = if ingress.as_ingress().spec().tls().is_empty() { &["80"] } else { &["80", "443"] };
     let mut causes = Vec::new();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use semantics::selectors::{Requirement, select_nodes};
+use semantics::selectors::{node_requirement, select_nodes};
 use views::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume};
 
 use super::lost_volume::{claims_of, home};
@@ -22,7 +22,7 @@ pub(super) fn of_pod(engine: &Engine<'_>, pod: &Object) -> Option<Cause> {
         engine.world.list("Node", None).map(|node| node.metadata().labels().get(key)).collect()
     };
     let is_unmet = |field: &NodeSelectorRequirement<'_>| {
-        Requirement::of(*field).is_some_and(|it| !values(&it.key).into_iter().any(|value| it.holds(value)))
+        node_requirement(*field).is_some_and(|it| !values(it.key()).into_iter().any(|value| it.holds(value)))
     };
     let unmet = terms.iter().map(|term: NodeSelectorTerm<'_>| term.match_expressions().iter().find(is_unmet));
     let first = *unmet.collect::<Option<Vec<_>>>()?.first().filter(|_| engine.world.covers("Node", ""))?;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use api::amounts;
 use api::quantity::Quantity;
+use semantics::selectors::missing_label;
 use semantics::taints::untolerated;
 use util::sort::Sort;
 use views::ConditionType;
@@ -224,7 +225,7 @@ fn follows_a_condition(key: &str) -> bool {
 
 /// Whether a node has the labels of the Pod's `nodeSelector`.
 fn is_selected(pod: &Object, node: &Object) -> bool {
-    pod.as_pod().spec().node_selector().iter().all(|(label, value)| node.metadata().labels().get(label) == Some(value))
+    missing_label(pod.as_pod().spec().node_selector().iter(), &node.metadata().labels().json().as_object()).is_none()
 }
 
 fn cordoned(engine: &Engine<'_>, pod: &Object) -> Cause {

@@ -1,7 +1,6 @@
 //! Claims that do not bind to the PersistentVolume that was written for them.
 
-use api::quantity::Quantity;
-use json::Value;
+use semantics::claims::{self, CLASS_ANNOTATION, Mismatch, Terms};
 use views::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use super::units;
@@ -82,33 +81,49 @@ fn mismatch(
     claim: PersistentVolumeClaim<'_>,
     volume: PersistentVolume<'_>,
 ) -> Option<(String, String)> {
-    let (spec, offer) = (claim.spec(), volume.spec());
-    let amount = |value: &Value| Quantity::from_value(value).ok();
-    let (holder, uid) = (offer.claim_ref(), claim.metadata().uid());
-    let (class, selector) = (offer.storage_class_name(), &spec.json()["selector"]);
-    let is_other = |one: &str, other: &str| !one.is_empty() && !other.is_empty() && one != other;
-    let is_unbound = !holder.is_set();
-    Some(if !is_unbound && !is_reserved_for(scope, claim, volume) {
+    let (spec, holder, uid) = (claim.spec(), volume.spec().claim_ref(), claim.metadata().uid());
+    let (is_reserved, is_named) = (holder.is_set(), !spec.volume_name().is_empty());
+    if is_reserved && !is_reserved_for(scope, claim, volume) {
         let problem = format!("is reserved for the claim {}/{}", holder.namespace(), holder.name());
-        (problem, "create another PersistentVolume, since each serves only one claim".to_owned())
-    } else if is_other(holder.uid(), uid) {
+        return Some((problem, "create another PersistentVolume, since each serves only one claim".to_owned()));
+    }
+    if !holder.uid().is_empty() && !uid.is_empty() && holder.uid() != uid {
         let fix = "to use its data again, remove spec.claimRef from the PersistentVolume";
-        ("is still reserved for an earlier claim of this name".to_owned(), fix.to_owned())
-    } else if spec.json()["storageClassName"].as_str().is_some_and(|wanted| wanted != class) {
-        ("has another storageClassName".to_owned(), format!("write storageClassName: \"{class}\""))
-    } else if let Some(mode) = spec.access_modes().iter().take(8).find(|mode| !offer.access_modes().contains(mode)) {
-        (format!("lacks the access mode {mode}"), format!("add {mode} to the volume, or remove it from the claim"))
-    } else if is_unbound
-        && amount(&spec.resources().requests().json()["storage"]) > amount(&offer.capacity().json()["storage"])
-    {
-        ("is smaller than the request".to_owned(), "request no more than the volume's capacity".to_owned())
-    } else if is_unbound
-        && spec.volume_name().is_empty()
-        && !selector.is_null()
-        && !selects(selector, volume.metadata().labels().json())
-    {
-        ("lacks the labels of the claim's selector".to_owned(), "add those labels to the volume".to_owned())
-    } else {
+        return Some(("is still reserved for an earlier claim of this name".to_owned(), fix.to_owned()));
+    }
+    // The two are bound already, or name each other and bind without a comparison.
+    if is_reserved && (is_named || !holder.uid().is_empty()) {
         return None;
-    })
+    }
+    let (wanted, offer) = (Terms::of_claim(claim), Terms::of_volume(volume));
+    // A claim without a class may still get the default one.
+    let has_class = spec.json()["storageClassName"].as_str().is_some()
+        || claim.metadata().annotations().contains_key(CLASS_ANNOTATION);
+    let found = if has_class && !is_reserved {
+        claims::mismatch(&wanted, &offer)
+    } else {
+        claims::mismatch_in_any_class(&wanted, &offer)
+    };
+    if let Some(found) = found {
+        return Some(explain(found, &offer));
+    }
+    let selector = &spec.json()["selector"];
+    (!is_reserved && !is_named && !selector.is_null() && !selects(selector, volume.metadata().labels().json()))
+        .then(|| ("lacks the labels of the claim's selector".to_owned(), "add those labels to the volume".to_owned()))
+}
+
+/// The problem in words, and the fix.
+fn explain(mismatch: Mismatch<'_>, offer: &Terms<'_>) -> (String, String) {
+    let other = |field: &str, value: &str| (format!("has another {field}"), format!("write {field}: \"{value}\""));
+    match mismatch {
+        Mismatch::TooSmall => {
+            ("is smaller than the request".to_owned(), "request no more than the volume's capacity".to_owned())
+        }
+        Mismatch::Class => other("storageClassName", offer.class),
+        Mismatch::AttributesClass => other("volumeAttributesClassName", offer.attributes_class),
+        Mismatch::VolumeMode => other("volumeMode", offer.mode()),
+        Mismatch::AccessMode(mode) => {
+            (format!("lacks the access mode {mode}"), format!("add {mode} to the volume, or remove it from the claim"))
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! The Pod template of any workload, and the workloads of a namespace.
 
 use json::Value;
+use semantics::selectors::map_selects;
 use views::IntOrString;
 use views::core::v1::{Container, ContainerPort, Pod, PodSpec, Service, ServicePort, Volume};
 use views::meta::v1::ObjectMeta;
@@ -103,8 +104,7 @@ impl<'a> Workload<'a> {
     }
 
     pub fn is_behind(self, service: Service<'_>) -> bool {
-        let selector = service.spec().selector();
-        !selector.is_empty() && selector.iter().all(|(key, value)| self.labels.get(key) == Some(value))
+        map_selects(service.spec().selector().iter(), &self.labels.json().as_object())
     }
 
     /// Whether a label selector selects its Pods. An absent or invalid one selects none.

@@ -1,7 +1,7 @@
 //! Decides, without IO, whether Pods can follow their volume to a node.
 
 use json::Value;
-use semantics::selectors::select_nodes;
+use semantics::selectors::{missing_label, select_nodes};
 use semantics::taints::untolerated;
 use views::VolumePhase;
 use views::core::v1::{Node, NodeSelector, PersistentVolume, Pod};
@@ -20,7 +20,7 @@ pub fn obstacle(node: Node<'_>, pods: &[Pod<'_>]) -> Option<String> {
 
 fn mismatch(node: Node<'_>, pod: Pod<'_>) -> Option<String> {
     let (labels, spec) = (node.metadata().labels(), pod.spec());
-    if let Some((key, value)) = spec.node_selector().iter().find(|(key, value)| labels.get(key) != Some(value)) {
+    if let Some((key, value)) = missing_label(spec.node_selector().iter(), &labels.json().as_object()) {
         return Some(format!("needs the label {key}={value}"));
     }
     if excludes(spec.affinity().node_affinity().required_during_scheduling_ignored_during_execution(), node) {

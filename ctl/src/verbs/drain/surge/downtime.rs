@@ -5,6 +5,7 @@ use std::fmt;
 
 use json::Value;
 use semantics::moves::Obstacle;
+use semantics::selectors::map_selects;
 use util::terminal::escape_line;
 use views::core::v1::{Pod, Service};
 
@@ -140,8 +141,7 @@ pub(super) fn of(
 /// Whether the Pod has Services, and each of them selects a survivor too.
 fn is_covered(pod: Pod<'_>, services: &[Service<'_>], survivors: &[Pod<'_>]) -> bool {
     let selects = |service: &Service<'_>, pod: Pod<'_>| {
-        let (selector, labels) = (service.spec().selector(), pod.metadata().labels());
-        selector.iter().next().is_some() && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+        map_selects(service.spec().selector().iter(), &pod.metadata().labels().json().as_object())
     };
     let mut own = services.iter().filter(|service| selects(service, pod)).peekable();
     own.peek().is_some() && own.all(|service| survivors.iter().any(|other| selects(service, *other)))
