@@ -350,18 +350,13 @@ fn nobody_grants_what_they_do_not_have() {
 }
 
 #[test]
-fn a_decision_is_fast() {
-    let rbac = with_defaults();
-    let user = UserInfo::new("system:kube-controller-manager", &[]);
-    let cluster = Cluster::default();
-    let attributes = Attributes { namespace: "default", ..Attributes::resource(&user, "watch", "apps", "deployments") };
-    let start = std::time::Instant::now();
-    let rounds = 10_000;
-    for _ in 0..rounds {
-        std::hint::black_box(rbac.authorize(&attributes, &cluster));
+fn repeated_decisions_resolve_the_bindings_of_a_user_once() {
+    let (rbac, user) = (with_defaults(), UserInfo::new("system:kube-controller-manager", &[]));
+    let resolved = rbac.resolved(&user);
+    for _ in 0..3 {
+        assert!(ask(&rbac, &user, "watch apps/deployments default").is_ok());
     }
-    // Printed, not asserted: timed tests are flaky.
-    eprintln!("one decision: {:?}", start.elapsed() / rounds);
+    assert!(std::sync::Arc::ptr_eq(&resolved, &rbac.resolved(&user)));
 }
 
 #[test]

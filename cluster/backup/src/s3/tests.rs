@@ -81,9 +81,10 @@ fn an_object_is_absent_only_if_the_server_says_so() {
 
 #[test]
 fn deleting_a_missing_or_locked_object_is_no_failure() {
-    let (mut s3, _) = scripted(&[&error(404, "NoSuchKey"), &error(403, "RetentionPolicyNotMet")]);
+    let (mut s3, heads) = scripted(&[&error(404, "NoSuchKey"), &error(403, "RetentionPolicyNotMet")]);
     s3.delete("gone").unwrap();
     s3.delete("locked").unwrap();
+    assert_eq!(heads.try_iter().filter(|head| head.starts_with("DELETE ")).count(), 2);
 }
 
 #[test]
