@@ -1,6 +1,7 @@
 //! `cp`: files into and out of containers, as a tar stream through `tar` in the container.
 
 use std::io::{Read as _, Write};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, bail};
@@ -189,11 +190,10 @@ async fn download(session: &Session, args: &Args, pod: &(Option<String>, String)
 /// Puts what the archive has below `from` to `to`, and says how many entries that were; nothing that a container says
 /// can lead out of there.
 fn unpack(reader: std::io::PipeReader, from: &Path, to: &Path) -> Result<usize> {
-    let mut archive = tar::Archive::new(reader);
+    let mut archive = tar_stream::Reader::new(reader);
     let mut count = 0;
-    for entry in archive.entries().context("read the archive")? {
-        let mut entry = entry.context("read the archive")?;
-        let path = entry.path().context("read the archive")?.into_owned();
+    while let Some(entry) = archive.next_entry().context("read the archive")? {
+        let path = Path::new(std::ffi::OsStr::from_bytes(&entry.path));
         let path: PathBuf =
             path.components().filter(|c| matches!(c, Component::Normal(_) | Component::ParentDir)).collect();
         let Some(place) = local(&path, from, to) else {
@@ -201,7 +201,7 @@ fn unpack(reader: std::io::PipeReader, from: &Path, to: &Path) -> Result<usize> 
         };
         count += 1;
         let doing = || format!("write {}", place.display());
-        let kind = entry.header().entry_type();
+        let kind = entry.kind;
         if kind.is_dir() {
             std::fs::create_dir_all(&place).with_context(doing)?;
         } else if kind.is_symlink() || kind.is_hard_link() {
@@ -211,15 +211,15 @@ fn unpack(reader: std::io::PipeReader, from: &Path, to: &Path) -> Result<usize> 
                 std::fs::create_dir_all(parent).with_context(doing)?;
             }
             let mut file = std::fs::File::create(&place).with_context(doing)?;
-            std::io::copy(&mut entry, &mut file).with_context(doing)?;
-            if let Ok(mode) = entry.header().mode() {
+            std::io::copy(&mut archive.file(&entry), &mut file).with_context(doing)?;
+            if let Ok(mode) = entry.header.mode() {
                 let mode = std::os::unix::fs::PermissionsExt::from_mode(mode & 0o777);
                 std::fs::set_permissions(&place, mode).with_context(doing)?;
             }
         }
     }
     // What follows the end of an archive is read, so that the other side can finish.
-    std::io::copy(&mut archive.into_inner().take(1 << 30), &mut std::io::sink()).context("read the archive")?;
+    std::io::copy(&mut archive.get_mut().take(1 << 30), &mut std::io::sink()).context("read the archive")?;
     Ok(count)
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use common::{File, IMAGE, Node, archive, busybox_layer, file, isolated, layer, link, shell};
 use kubelet_runtime::Core;
 use kubelet_runtime::cri::{ContainerConfig, Device, Mount, Runtime, Streams};
-use kubelet_runtime::images::{Store, TarReader, pack_tree};
+use kubelet_runtime::images::{Store, pack_tree};
 use serde_json::{Value, json};
 use tar::EntryType;
 
@@ -75,11 +75,14 @@ fn a_hard_link_keeps_its_files_capabilities() {
     let mut packed = Vec::new();
     pack_tree(&unpack(&home, &image(&[tar])).unwrap(), "".as_ref(), &mut packed).unwrap();
     // containerd loses them unless the link's entry repeats them.
-    let mut reader = TarReader::new(packed.as_slice());
+    let mut reader = tar_stream::Reader::new(packed.as_slice());
     for kind in [EntryType::Regular, EntryType::Link] {
         let entry = reader.next_entry().unwrap().unwrap();
         assert_eq!(entry.kind, kind);
-        assert_eq!(entry.pax.xattrs().collect::<Vec<_>>(), [("security.capability", &capability[..])]);
+        assert_eq!(
+            entry.pax.xattrs().collect::<Vec<_>>(),
+            [(std::borrow::Cow::from("security.capability"), &capability[..])]
+        );
     }
 }
 

@@ -31,7 +31,7 @@ pub const MAX_DEPTH: usize = 400;
 /// The limit for the names and values of one file's extended attributes.
 const MAX_XATTR_BYTES: usize = 128 << 10;
 /// The limit for the runs of data in one sparse file.
-pub const MAX_EXTENTS: usize = 100_000;
+pub const MAX_EXTENTS: usize = tar_stream::MAX_EXTENTS;
 /// Large enough that system calls cost little, and small enough to stay in the CPU's cache.
 pub const BUFFER: usize = 256 << 10;
 const BLOCK: u64 = 512;

@@ -102,8 +102,7 @@ impl<'a> Opened<'a> {
             let path = &member.path;
             let invalid = || format!("{DAMAGED}: invalid entry {:?}", path.to_string_lossy());
             if path.starts_with(STORAGE) {
-                let entry = parents.describe(&member, &mut reader).map_err(damaged)?;
-                let entry = entry.filter(|entry| manifest.has_volume(entry.volume()));
+                let entry = parents.describe(&member).filter(|entry| manifest.has_volume(entry.volume()));
                 let entry = entry.with_context(invalid)?;
                 if let Some(sink) = volumes.as_mut().filter(|_| is_wanted(entry.volume())) {
                     sink.add(&entry, &mut reader).with_context(|| format!("extract {}", path.display()))?;

@@ -146,10 +146,10 @@ fn with_binary<T>(path: &Path, format: Format, read: fn(&mut dyn Read) -> Result
         Format::Tarball => Box::new(flate2::read::GzDecoder::new(file)),
         Format::Deb => deb_data(file).context("read the .deb")?,
     };
-    for entry in tar::Archive::new(archive.take(MAX_BYTES)).entries()? {
-        let mut entry = entry?;
-        if entry.path()?.ends_with("bin/cox") {
-            return read(&mut entry);
+    let mut archive = tar_stream::Reader::new(archive.take(MAX_BYTES));
+    while let Some(entry) = archive.next_entry()? {
+        if Path::new(&*String::from_utf8_lossy(&entry.path)).ends_with("bin/cox") {
+            return read(&mut archive.file(&entry));
         }
     }
     bail!("it contains no bin/cox")

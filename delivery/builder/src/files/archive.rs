@@ -8,9 +8,10 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use kubelet_runtime::images::{Meter, Metered, TarEntry, TarReader, is_zstd, zstd_decoder};
+use kubelet_runtime::images::{is_zstd, zstd_decoder};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use tar::EntryType;
+use tar_stream::{Entry as TarEntry, Reader as TarReader};
 
 use super::owner::Owner;
 use super::target::{DIRECTORY_MODE, Target, create_file, set_attributes, set_time};
@@ -38,9 +39,7 @@ pub fn decompress<'a>(stream: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> 
 
 /// Whether the file starts with a tar entry, after decompression. Its name does not matter.
 pub fn is_archive(file: File) -> bool {
-    let meter = Meter::default();
-    meter.headers();
-    let first = decompress(file).and_then(|stream| TarReader::new(Metered(stream, &meter)).next_entry());
+    let first = decompress(file).and_then(|stream| TarReader::new(stream).next_entry());
     matches!(first, Ok(Some(_)))
 }
 
@@ -60,14 +59,11 @@ pub struct Extraction<'a> {
 
 /// As [`extract`], into a directory. Links may lead out of it, but not out of the target's root.
 pub fn extract_at(stream: impl Read, target: &Target<'_>, at: &Extraction<'_>) -> Result<()> {
-    let meter = Meter::default();
-    let mut archive = TarReader::new(Metered(decompress(stream)?, &meter));
+    let mut archive = TarReader::new(decompress(stream)?);
     let (mut directories, mut bytes) = (Vec::new(), 0u64);
     for count in 0.. {
         check_canceled(target.cancel)?;
-        meter.headers();
         let Some(entry) = archive.next_entry().context("read the archive")? else { break };
-        meter.content();
         bytes = bytes.saturating_add(entry.size);
         ensure!(count < MAX_ENTRIES && bytes <= MAX_BYTES, "the archive has more than {MAX_ENTRIES} files or 64 GiB");
         let name = String::from_utf8_lossy(&entry.path);
@@ -142,7 +138,8 @@ fn create(
     let [uid, gid] = [header.uid(), header.gid()].map(|id| id.ok().and_then(|id| id.try_into().ok()).unwrap_or(0));
     let mode = (!entry.kind.is_symlink()).then(|| header.mode().unwrap_or(0) & 0o7777);
     set_attributes(&full, target.chown.unwrap_or(Owner { uid, gid }), mode)?;
-    let attributes = entry.pax.xattrs().filter_map(|(name, value)| Some((CString::new(name).ok()?, value.to_vec())));
+    let attributes =
+        entry.pax.xattrs().filter_map(|(name, value)| Some((CString::new(name.as_bytes()).ok()?, value.to_vec())));
     xattrs::write(&full, &attributes.collect())?;
     set_time(&full, modified(entry), 0)?;
     Ok(Some(path))

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use tar::EntryType;
 
-use super::bounds::{Meter, Metered, Room};
+use super::bounds::Room;
 use super::compression::{MAGIC_LENGTH, decompress, is_compressed};
 use super::config::ImageConfig;
 use super::manifest::{Descriptor, Image, Manifest};
@@ -136,25 +136,19 @@ impl Archive {
     fn read(mut file: File) -> io::Result<Archive> {
         file.seek(SeekFrom::Start(0))?;
         let mut entries = BTreeMap::new();
-        let meter = Meter::default();
-        let mut archive = tar::Archive::new(Metered(&file, &meter));
-        let mut iterator = archive.entries_with_seek()?;
+        let mut archive = tar_stream::Reader::new(&file);
         let mut names = 0;
-        loop {
-            meter.headers();
-            let Some(entry) = iterator.next() else { break };
-            let entry = entry?;
-            let name = normal(&String::from_utf8_lossy(&entry.path_bytes()));
-            let place = match entry.header().entry_type() {
-                EntryType::Regular | EntryType::Continuous => Place::At(entry.raw_file_position(), entry.size()),
+        while let Some(entry) = archive.next_entry()? {
+            let start = archive.seek_past_content()?;
+            let name = normal(&String::from_utf8_lossy(&entry.path));
+            let place = match entry.kind {
+                EntryType::Regular | EntryType::Continuous if !entry.has_holes() => Place::At(start, entry.size),
                 EntryType::Symlink => {
-                    let target = String::from_utf8_lossy(&entry.link_name_bytes().unwrap_or_default()).into_owned();
+                    let target = String::from_utf8_lossy(&entry.link.unwrap_or_default()).into_owned();
                     let folder = name.rsplit_once('/').map_or("", |(folder, _)| folder);
                     Place::Link(normal(&format!("{folder}/{target}")))
                 }
-                EntryType::Link => {
-                    Place::Link(normal(&String::from_utf8_lossy(&entry.link_name_bytes().unwrap_or_default())))
-                }
+                EntryType::Link => Place::Link(normal(&String::from_utf8_lossy(&entry.link.unwrap_or_default()))),
                 _ => continue,
             };
             names += name.len() + if let Place::Link(target) = &place { target.len() } else { 0 };

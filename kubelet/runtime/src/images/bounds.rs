@@ -1,12 +1,8 @@
-//! What an archive may take while it is read: memory for its headers, and room on the disk.
+//! What an archive may take while it is read: memory for decompression, and room on the disk.
 
-use std::cell::Cell;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read, Write};
 
-/// The most that the headers of one entry may have, long names and extended attributes included: all of it is held in
-/// memory. Tools write a few hundred bytes, and an attribute has 64 KiB at most.
-pub const HEADERS_LIMIT: u64 = 1 << 20;
 /// Bytes that are written between two looks at what is free.
 const STEP: u64 = 1 << 20;
 /// What is left free on the disk, so that one archive does not stop all others who write: a twentieth, but no more than
@@ -14,49 +10,6 @@ const STEP: u64 = 1 << 20;
 const RESERVE: u64 = 1 << 30;
 /// The largest window that a zstd frame may ask for, as a power of two: 128 MiB of memory, as `zstd --long` uses.
 const ZSTD_WINDOW: u32 = 27;
-
-fn bad(text: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, text)
-}
-
-/// Says how many bytes may be read until it is told anew.
-#[derive(Debug, Default)]
-pub struct Meter(Cell<u64>);
-
-impl Meter {
-    /// The next bytes are headers.
-    pub fn headers(&self) {
-        self.0.set(HEADERS_LIMIT);
-    }
-
-    /// The next bytes are content, which is not held in memory.
-    pub fn content(&self) {
-        self.0.set(u64::MAX);
-    }
-}
-
-/// A stream that is read by a meter.
-pub struct Metered<'a, R>(pub R, pub &'a Meter);
-
-impl<R: Read> Read for Metered<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Self(inner, meter) = self;
-        let left = meter.0.get();
-        if left == 0 && !buffer.is_empty() {
-            return Err(bad(format!("the headers of an entry are larger than {HEADERS_LIMIT} bytes")));
-        }
-        let most = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
-        let read = inner.read(buffer.get_mut(..most).unwrap_or(&mut []))?;
-        meter.0.set(left - read as u64);
-        Ok(read)
-    }
-}
-
-impl<R: Seek> Seek for Metered<'_, R> {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.0.seek(to)
-    }
-}
 
 /// Decompresses zstd with bounded memory.
 ///

@@ -15,11 +15,11 @@ use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2, readlinkat};
 use nix::sys::stat::fstatat;
 use sha2::{Digest, Sha256};
 use tar::EntryType;
+use tar_stream::{Entry, Reader};
 
-use super::bounds::{Meter, Metered, Room};
+use super::bounds::Room;
 use super::compression::decompress;
 use super::recipe::{Recorded, Recorder, Summary};
-use super::tar_stream::{Entry, Reader};
 use crate::paths;
 use crate::syscall::fs as at;
 
@@ -71,12 +71,8 @@ fn unpack_plain(stream: impl Read, directory: &Path, position: Position) -> io::
     let mut hashing = Hashing::new(stream.take(BYTES_LIMIT + 1));
     let recorder = Recorder::create(directory.parent().ok_or_else(|| bad("a layer cannot be the root directory"))?)?;
     let mut layer = Layer::open(directory, position, recorder.clone())?;
-    let meter = Meter::default();
-    let mut archive = Reader::new(Metered(Recorded(&mut hashing, recorder.clone()), &meter));
-    loop {
-        meter.headers();
-        let Some(entry) = archive.next_entry()? else { break };
-        meter.content();
+    let mut archive = Reader::new(Recorded(&mut hashing, recorder.clone()));
+    while let Some(entry) = archive.next_entry()? {
         // What an entry has that its kind has no use for must not be taken for headers.
         let added = layer.add(&entry, &mut archive).and_then(|()| io::copy(&mut archive, &mut io::sink()));
         added.map_err(|error| {
@@ -337,7 +333,7 @@ impl Layer {
             if RESERVED_XATTRS.iter().any(|prefix| key.starts_with(prefix)) {
                 continue;
             }
-            match at::set_xattr(parent, name, key, value) {
+            match at::set_xattr(parent, name, &key, value) {
                 // The file system has none of this kind; images must unpack there too.
                 Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
                 // Linux allows these only on regular files and directories.

@@ -29,7 +29,6 @@ mod restricted;
 mod sharing;
 mod sources;
 mod spare;
-mod tar_stream;
 mod trash;
 mod usage;
 
@@ -47,7 +46,7 @@ pub use distribution::{
 use distribution::{endpoints, hex_digest, manifest, platform, reference, registries_file, registry, transfer};
 use parking_lot::Mutex;
 
-pub use bounds::{Meter, Metered, zstd_decoder};
+pub use bounds::zstd_decoder;
 pub use catalog::Origin;
 pub use compression::is_zstd;
 pub use config::ImageConfig;
@@ -62,7 +61,6 @@ pub use pack::pack_tree;
 pub use pause::PAUSE_IMAGE;
 pub use push::{PushEvent, PushState, Pushed, registry_host};
 pub use sharing::{LayerProgress, LayerState};
-pub use tar_stream::{Entry as TarEntry, Reader as TarReader};
 
 use crate::{cri, files, syscall};
 

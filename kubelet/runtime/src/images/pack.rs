@@ -13,9 +13,9 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use tar::{EntryType, Header};
+use tar_stream::Extent;
 
 use super::recipe::{BUFFER, Recorder};
-use super::tar_stream::Extent;
 use crate::syscall::xattr;
 
 const BLOCK: u64 = 512;

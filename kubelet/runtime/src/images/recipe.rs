@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use sha2::{Digest, Sha256};
+use tar_stream::Extent;
 
 use super::bounds::Room;
-use super::tar_stream::Extent;
 use crate::syscall::fs::open_in_root;
 
 const RECIPE: &str = "recipe";

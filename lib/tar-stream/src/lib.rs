@@ -1,14 +1,27 @@
-//! Reads the entries of a layer's tar stream, and accepts what Go's `archive/tar` accepts. The `tar` crate's reader
-//! splits PAX records at newlines, does not know PAX sparse files, and refuses the headers of several old writers.
+//! Reads the entries of an untrusted tar stream, with bounded memory, and accepts what Go's `archive/tar` accepts.
 //!
-//! Extension headers are held in memory. The caller bounds them by limiting what [`Reader::next_entry`] may read.
+//! The `tar` crate's reader is not used: it splits PAX records at newlines, does not know PAX sparse files, holds
+//! extension headers of any size in memory, and refuses the headers of several old writers.
 
-use std::io::{self, Read};
+mod pax;
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::time::Duration;
 
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
+pub use pax::Pax;
+
+/// The limit for the headers of one entry, which are held in memory, including long names and extended attributes.
+/// Tools write a few hundred bytes, and an attribute has at most 64 KiB.
+pub const MAX_HEADER_BYTES: u64 = 1 << 20;
+/// The limit for the extents in the map that precedes a sparse file's content. Other maps count as headers.
+pub const MAX_EXTENTS: usize = 100_000;
+/// The length of `u64::MAX` in decimal.
+const MAX_DIGITS: usize = 20;
 const BLOCK: u64 = 512;
 /// Position of the checksum in a header. It counts as spaces in the sum.
 const CHECKSUM: Range<usize> = 148..156;
@@ -44,6 +57,16 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// The length of the content in the archive: the size without holes.
+    pub fn stored(&self) -> u64 {
+        self.extents.iter().map(|extent| extent.length).sum()
+    }
+
+    /// Whether the stored content is less than the whole file.
+    pub fn has_holes(&self) -> bool {
+        self.stored() != self.size
+    }
+
     /// The major and minor number of a device.
     pub fn device(&self) -> io::Result<(u32, u32)> {
         let block = self.header.as_bytes();
@@ -55,60 +78,15 @@ impl Entry {
     }
 }
 
-/// PAX records, in the order of the archive.
-#[derive(Default)]
-pub struct Pax(Vec<(String, Vec<u8>)>);
-
-impl Pax {
-    /// Parses records of the form `LENGTH KEY=VALUE\n`. A value may contain any byte.
-    fn parse(mut bytes: &[u8]) -> Option<Pax> {
-        let mut records = Vec::new();
-        while bytes.first().is_some_and(|byte| *byte != 0) {
-            let space = bytes.iter().position(|byte| *byte == b' ')?;
-            let length: usize = decimal(bytes.get(..space)?).ok()?;
-            let record = bytes.get(space + 1..length)?.strip_suffix(b"\n")?;
-            let equals = record.iter().position(|byte| *byte == b'=')?;
-            let key = String::from_utf8_lossy(record.get(..equals)?).into_owned();
-            records.push((key, record.get(equals + 1..)?.to_vec()));
-            bytes = bytes.get(length..)?;
-        }
-        Some(Pax(records))
-    }
-
-    fn get(&self, key: &str) -> Option<&[u8]> {
-        let found = self.0.iter().rev().find(|(name, _)| name == key);
-        found.map(|(_, value)| value.as_slice()).filter(|value| !value.is_empty())
-    }
-
-    fn number(&self, key: &str) -> io::Result<Option<u64>> {
-        self.get(key).map(decimal).transpose()
-    }
-
-    /// A user or group ID. A negative one wraps around, as in `chown`.
-    fn id(&self, key: &str, field: &[u8]) -> io::Result<u64> {
-        let id: i64 = self.get(key).map_or_else(|| numeric(field), decimal)?;
-        Ok(u64::from(id as u32))
-    }
-
-    fn time(&self, key: &str) -> Option<Duration> {
-        let text = std::str::from_utf8(self.get(key)?).ok()?;
-        let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
-        let nanoseconds = format!("{fraction:0<9.9}").parse().unwrap_or(0);
-        Some(seconds.parse().map_or(Duration::ZERO, |seconds| Duration::new(seconds, nanoseconds)))
-    }
-
-    /// Names and values of the extended attributes.
-    pub fn xattrs(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        self.0.iter().filter_map(|(key, value)| Some((key.strip_prefix("SCHILY.xattr.")?, value.as_slice())))
-    }
-}
-
 /// A tar stream. Reading from it yields the stored content of the current entry.
 pub struct Reader<R> {
     stream: R,
     /// Bytes of the current entry that were not read yet.
     remaining: u64,
     padding: u64,
+    /// What is left of [`MAX_HEADER_BYTES`] for the entry whose headers are being read.
+    header_budget: u64,
+    is_strict: bool,
 }
 
 impl<R: Read> Read for Reader<R> {
@@ -125,13 +103,42 @@ impl<R: Read> Read for Reader<R> {
     }
 }
 
+impl<R: Read + Seek> Reader<R> {
+    /// Skips the current entry's unread content without reading it, and returns the position at which it begins.
+    pub fn seek_past_content(&mut self) -> io::Result<u64> {
+        let start = self.stream.stream_position()?;
+        let end = start.checked_add(self.remaining).ok_or_else(|| invalid("an entry is too large"))?;
+        self.stream.seek(SeekFrom::Start(end))?;
+        self.remaining = 0;
+        Ok(start)
+    }
+}
+
 impl<R: Read> Reader<R> {
+    /// Reads an archive of any writer. It never reads beyond the current entry.
     pub fn new(stream: R) -> Reader<R> {
-        Reader { stream, remaining: 0, padding: 0 }
+        Reader { stream, remaining: 0, padding: 0, header_budget: 0, is_strict: false }
+    }
+
+    /// Reads an archive that we wrote, in which other writers' habits mean damage. It refuses a stream that ends inside
+    /// a block and an owner outside 32 bits. It returns a global header as an entry, and trusts the size of any entry.
+    pub fn strict(stream: R) -> Reader<R> {
+        Reader { is_strict: true, ..Reader::new(stream) }
+    }
+
+    /// The stream. After the last entry, it is positioned behind the first end-of-archive block.
+    pub fn get_mut(&mut self) -> &mut R {
+        &mut self.stream
+    }
+
+    /// The file of the current entry, with zeros in its holes. None of its content may have been read.
+    pub fn file<'a>(&'a mut self, entry: &'a Entry) -> impl Read + 'a {
+        Expanded { content: self, extents: &entry.extents, position: 0, size: entry.size }
     }
 
     /// Advances to the next entry. Returns `None` at the end of the archive.
     pub fn next_entry(&mut self) -> io::Result<Option<Entry>> {
+        self.header_budget = MAX_HEADER_BYTES;
         let (mut long_path, mut long_link, mut pax) = (None, None, None);
         while let Some(header) = self.next_header()? {
             match header.entry_type() {
@@ -140,7 +147,7 @@ impl<R: Read> Reader<R> {
                 EntryType::XHeader => {
                     pax = Some(Pax::parse(&self.extension(&header)?).ok_or_else(|| invalid("malformed PAX header"))?);
                 }
-                EntryType::XGlobalHeader => self.begin_content(content_size(&header)?),
+                EntryType::XGlobalHeader if !self.is_strict => self.begin_extension(&header)?,
                 _ => return self.entry(header, long_path, long_link, pax.unwrap_or_default()).map(Some),
             }
         }
@@ -150,9 +157,14 @@ impl<R: Read> Reader<R> {
     fn next_header(&mut self) -> io::Result<Option<Header>> {
         io::copy(self, &mut io::sink())?;
         // Some writers, such as umoci, end the stream without padding or end-of-archive blocks.
-        io::copy(&mut (&mut self.stream).take(std::mem::take(&mut self.padding)), &mut io::sink())?;
+        let padding = std::mem::take(&mut self.padding);
+        let skipped = io::copy(&mut (&mut self.stream).take(padding), &mut io::sink())?;
+        self.count_header_bytes(BLOCK)?;
         let mut block = Vec::with_capacity(BLOCK as usize);
         (&mut self.stream).take(BLOCK).read_to_end(&mut block)?;
+        if self.is_strict && (skipped < padding || !(block.len() as u64).is_multiple_of(BLOCK)) {
+            return Err(invalid("the archive ends inside a block"));
+        }
         if block.iter().all(|byte| *byte == 0) {
             return Ok(None);
         }
@@ -175,8 +187,30 @@ impl<R: Read> Reader<R> {
         self.padding = (BLOCK - size % BLOCK) % BLOCK;
     }
 
+    fn count_header_bytes(&mut self, bytes: u64) -> io::Result<()> {
+        let too_large = || invalid(&format!("the headers of an entry are larger than {MAX_HEADER_BYTES} bytes"));
+        self.header_budget = self.header_budget.checked_sub(bytes).ok_or_else(too_large)?;
+        Ok(())
+    }
+
+    fn begin_extension(&mut self, header: &Header) -> io::Result<()> {
+        let size = content_size(header)?;
+        self.count_header_bytes(size)?;
+        self.begin_content(size);
+        Ok(())
+    }
+
+    /// A user or group ID. Unless the reader is strict, a negative one wraps around, as in `chown`.
+    fn id(&self, record: Option<&[u8]>, field: &[u8]) -> io::Result<u64> {
+        let id: i64 = record.map_or_else(|| numeric(field), decimal)?;
+        if self.is_strict && u32::try_from(id).is_err() {
+            return Err(invalid("invalid user or group ID"));
+        }
+        Ok(u64::from(id as u32))
+    }
+
     fn extension(&mut self, header: &Header) -> io::Result<Vec<u8>> {
-        self.begin_content(content_size(header)?);
+        self.begin_extension(header)?;
         let mut bytes = Vec::new();
         self.read_to_end(&mut bytes)?;
         Ok(bytes)
@@ -200,13 +234,14 @@ impl<R: Read> Reader<R> {
         let kind = header.entry_type();
         let stored = match kind {
             // Some writers give these the size of the file or directory, but no content follows.
-            EntryType::Link | EntryType::Symlink | EntryType::Directory => 0,
-            EntryType::Char | EntryType::Block | EntryType::Fifo => 0,
+            EntryType::Link | EntryType::Symlink | EntryType::Directory if !self.is_strict => 0,
+            EntryType::Char | EntryType::Block | EntryType::Fifo if !self.is_strict => 0,
             _ => pax.number("size")?.map_or_else(|| content_size(&header), Ok)?,
         };
         self.begin_content(stored);
         let old = header.as_old();
-        let (mode, uid, gid) = (numeric(&old.mode)?, pax.id("uid", &old.uid)?, pax.id("gid", &old.gid)?);
+        let mode = numeric(&old.mode)?;
+        let (uid, gid) = (self.id(pax.get("uid"), &old.uid)?, self.id(pax.get("gid"), &old.gid)?);
         let seconds = numeric(&old.mtime).ok().and_then(|seconds| u64::try_from(seconds).ok());
         let modified = pax.time("mtime").or(seconds.map(Duration::from_secs)).unwrap_or_default();
         header.set_mode((mode & 0o7777) as u32);
@@ -236,6 +271,7 @@ impl<R: Read> Reader<R> {
         add(&gnu.sparse)?;
         let mut more = gnu.is_extended();
         while more {
+            self.count_header_bytes(BLOCK)?;
             let mut block = GnuExtSparseHeader::new();
             self.stream.read_exact(block.as_mut_bytes())?;
             add(block.sparse())?;
@@ -251,7 +287,8 @@ impl<R: Read> Reader<R> {
             (Some(2..), _) => return Err(invalid("unsupported sparse file format")),
             (_, Some(map)) => map.split(|byte| *byte == b',').map(decimal).collect::<io::Result<_>>()?,
             (_, None) => {
-                let parts = pax.0.iter().filter(|(key, _)| key == "GNU.sparse.offset" || key == "GNU.sparse.numbytes");
+                let parts =
+                    pax.records().filter(|(key, _)| matches!(*key, b"GNU.sparse.offset" | b"GNU.sparse.numbytes"));
                 parts.map(|(_, value)| decimal(value)).collect::<io::Result<_>>()?
             }
         };
@@ -270,12 +307,18 @@ impl<R: Read> Reader<R> {
             self.read_exact(&mut block)?;
             for byte in block {
                 if byte != b'\n' {
+                    if line.len() == MAX_DIGITS {
+                        return Err(invalid("malformed sparse map"));
+                    }
                     line.push(byte);
                     continue;
                 }
                 let number: u64 = decimal(&std::mem::take(&mut line))?;
                 match count {
-                    None => count = Some(number.saturating_mul(2)),
+                    None if number > MAX_EXTENTS as u64 => {
+                        return Err(invalid(&format!("the sparse map has more than {MAX_EXTENTS} extents")));
+                    }
+                    None => count = Some(number * 2),
                     Some(_) => numbers.push(number),
                 }
                 if count == Some(numbers.len() as u64) {
@@ -283,6 +326,33 @@ impl<R: Read> Reader<R> {
                 }
             }
         }
+    }
+}
+
+/// The stored content of a file, with its holes filled in.
+struct Expanded<'a, R> {
+    content: &'a mut Reader<R>,
+    /// Those that were not read completely.
+    extents: &'a [Extent],
+    position: u64,
+    size: u64,
+}
+
+impl<R: Read> Read for Expanded<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let Some((first, rest)) = self.extents.split_first()
+            && first.offset + first.length <= self.position
+        {
+            self.extents = rest;
+        }
+        let next = self.extents.first().copied().unwrap_or(Extent { offset: self.size, length: 0 });
+        let length = if self.position < next.offset {
+            io::repeat(0).take(next.offset - self.position).read(buffer)?
+        } else {
+            (&mut *self.content).take(next.offset + next.length - self.position).read(buffer)?
+        };
+        self.position += length as u64;
+        Ok(length)
     }
 }
 
