@@ -39,7 +39,7 @@ const COMPONENTS: [&str; 6] = ["store", "apiserver", "scheduler", "controller-ma
 const CLIENT: [&str; 2] = ["ctl", "cluster/config"];
 
 /// What the client must not reach besides the components: other servers, and libraries that compile only for Linux.
-const SERVER: [&str; 5] = ["ingress", "volumes", "cluster/host", "delivery/builder", "lib/nft"];
+const SERVER: [&str; 6] = ["ingress", "volumes", "cluster/host", "delivery/builder", "lib/netlink", "lib/nft"];
 
 /// A crate of the workspace.
 struct Crate<'a> {

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 use kube::api::{Patch, PatchParams};
 use nix::errno::Errno;
-use nix::sys::socket::{self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType};
+use nix::sys::socket::{self, MsgFlags};
 use serde_json::json;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -73,8 +73,7 @@ async fn follow_one_change(agent: &Agent) -> Result<()> {
 
 /// A socket that gets a message when an IPv4 address is added or removed.
 fn subscribe() -> io::Result<AsyncFd<OwnedFd>> {
-    let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
-    let socket = socket::socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute)?;
-    socket::bind(socket.as_raw_fd(), &NetlinkAddr::new(0, nix::libc::RTMGRP_IPV4_IFADDR.cast_unsigned()))?;
-    kubelet_runtime::syscall::watched::watch(socket)
+    let socket = netlink::Socket::open_nonblocking(netlink::Protocol::NetlinkRoute)?;
+    socket.bind(0, nix::libc::RTMGRP_IPV4_IFADDR.cast_unsigned())?;
+    kubelet_runtime::syscall::watched::watch(socket.into_fd())
 }

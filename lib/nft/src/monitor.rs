@@ -9,15 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
+use netlink::{Message, Protocol, Socket, messages};
 use nix::errno::Errno;
-use nix::sys::socket::{
-    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, setsockopt, socket, sockopt,
-};
+use nix::sys::socket::{MsgFlags, recv, setsockopt, sockopt};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
-use crate::netlink::{Message, failed, messages};
+use crate::netlink::failed;
 use crate::subscriptions::{GROUP, Subscription};
 use crate::{Error, Table, uapi};
 
@@ -36,11 +35,11 @@ const BURST: usize = 8192;
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Binds a socket to a port ID that monitors ignore.
-pub(crate) fn bind_own_port(fd: &OwnedFd) -> nix::Result<()> {
+pub(crate) fn bind_own_port(socket: &Socket) -> nix::Result<()> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     for _ in 0..=u16::MAX {
         let port = OWN_PORTS | u32::from(NEXT.fetch_add(1, Ordering::Relaxed));
-        match bind(fd.as_raw_fd(), &NetlinkAddr::new(port, 0)) {
+        match socket.bind(port, 0) {
             Err(Errno::EADDRINUSE) => {}
             result => return result,
         }
@@ -90,15 +89,13 @@ impl Monitor {
     }
 
     fn subscribe(scope: Scope) -> Result<Self, Error> {
-        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        let fd = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkNetFilter)
-            .map_err(failed("open socket"))?;
-        ignore_own_ports(&fd).map_err(failed("attach socket filter"))?;
-        setsockopt(&fd, sockopt::RcvBufForce, &QUEUE_BYTES)
-            .or_else(|_| setsockopt(&fd, sockopt::RcvBuf, &QUEUE_BYTES))
+        let socket = Socket::open_nonblocking(Protocol::NetlinkNetFilter).map_err(failed("open socket"))?;
+        ignore_own_ports(socket.fd()).map_err(failed("attach socket filter"))?;
+        setsockopt(socket.fd(), sockopt::RcvBufForce, &QUEUE_BYTES)
+            .or_else(|_| setsockopt(socket.fd(), sockopt::RcvBuf, &QUEUE_BYTES))
             .map_err(failed("set socket option"))?;
-        bind(fd.as_raw_fd(), &NetlinkAddr::new(0, 1 << (GROUP - 1))).map_err(failed("subscribe to nf_tables"))?;
-        let fd = Subscription::register(fd);
+        socket.bind(0, 1 << (GROUP - 1)).map_err(failed("subscribe to nf_tables"))?;
+        let fd = Subscription::register(socket.into_fd());
         // SAFETY: a `Subscription` always gives the same descriptor, which is open until it is dropped.
         let fd = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }
             .map_err(|error| Error::Socket { operation: "register socket", source: error.into() })?;

@@ -81,7 +81,7 @@ impl Connection {
         if std::mem::take(&mut state.missed_change) {
             return send(self);
         }
-        let own = namespace(&self.socket.fd);
+        let own = namespace(self.socket.inner.fd());
         let live = state.subscriptions.iter().filter_map(Weak::upgrade);
         let paused: Vec<_> = live.filter(|subscription| namespace(subscription) == own).collect();
         let before = self.generation()?;

@@ -5,13 +5,16 @@ mod bridge;
 
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::ops::ControlFlow;
+use std::os::fd::RawFd;
 
+use netlink::{Attrs, Protocol, Writer, messages};
 use nix::errno::Errno;
 
 pub use bridge::{Link, Route};
 
-const HEADER: usize = 16;
+/// The largest datagram that the kernel sends in a dump.
+const DATAGRAM: usize = 32 * 1024;
 const IFINFOMSG: usize = 16;
 const VETH_INFO_PEER: u16 = 1;
 const IFA_FLAGS: u16 = 8;
@@ -25,7 +28,7 @@ pub type Mac = [u8; 6];
 /// Requests that are sent together and applied in their order.
 #[derive(Default)]
 pub struct Batch {
-    bytes: Vec<u8>,
+    writer: Writer,
     /// What each request is, for the error.
     subjects: Vec<String>,
 }
@@ -37,16 +40,10 @@ pub struct VethEnd<'a> {
 }
 
 impl Batch {
-    fn message(&mut self, kind: u16, flags: u16, subject: String, body: impl FnOnce(&mut Vec<u8>)) {
-        let start = self.bytes.len();
-        let sequence = self.subjects.len() as u32;
-        self.bytes.extend_from_slice(&[0; 4]);
-        self.bytes.extend_from_slice(&kind.to_ne_bytes());
-        self.bytes.extend_from_slice(&(REQUEST | ACK | flags).to_ne_bytes());
-        self.bytes.extend_from_slice(&sequence.to_ne_bytes());
-        self.bytes.extend_from_slice(&[0; 4]);
-        body(&mut self.bytes);
-        set_length32(&mut self.bytes, start);
+    fn message(&mut self, kind: u16, flags: u16, subject: String, body: impl FnOnce(&mut Writer)) {
+        self.writer.begin_message(kind, REQUEST | ACK | flags, self.subjects.len() as u32);
+        body(&mut self.writer);
+        self.writer.end();
         self.subjects.push(subject);
     }
 
@@ -57,14 +54,14 @@ impl Batch {
         self.message(libc::RTM_NEWLINK, NEW, subject, |out| {
             link_header(out, 0, libc::IFF_UP as u32);
             link_attributes(out, here, mtu);
-            nested(out, libc::IFLA_LINKINFO, |out| {
-                attribute(out, libc::IFLA_INFO_KIND, b"veth");
-                nested(out, libc::IFLA_INFO_DATA, |out| {
-                    nested(out, VETH_INFO_PEER, |out| {
+            out.nested(libc::IFLA_LINKINFO, |out| {
+                out.attr(libc::IFLA_INFO_KIND, b"veth");
+                out.nested(libc::IFLA_INFO_DATA, |out| {
+                    out.nested(VETH_INFO_PEER, |out| {
                         link_header(out, 0, 0);
                         link_attributes(out, there, mtu);
                         if let Some(namespace) = namespace {
-                            attribute(out, libc::IFLA_NET_NS_FD, &(namespace as u32).to_ne_bytes());
+                            out.attr(libc::IFLA_NET_NS_FD, &(namespace as u32).to_ne_bytes());
                         }
                     });
                 });
@@ -75,14 +72,14 @@ impl Batch {
     pub fn link_up(&mut self, name: &str) {
         self.message(libc::RTM_NEWLINK, 0, format!("set link {name} up"), |out| {
             link_header(out, 0, libc::IFF_UP as u32);
-            attribute(out, libc::IFLA_IFNAME, &terminated(name));
+            out.attr_str(libc::IFLA_IFNAME, name);
         });
     }
 
     pub fn delete_link(&mut self, name: &str) {
         self.message(libc::RTM_DELLINK, 0, format!("delete link {name}"), |out| {
             link_header(out, 0, 0);
-            attribute(out, libc::IFLA_IFNAME, &terminated(name));
+            out.attr_str(libc::IFLA_IFNAME, name);
         });
     }
 
@@ -91,12 +88,12 @@ impl Batch {
         let address = address.into();
         let (family, bits) = family_and_bits(address);
         self.message(libc::RTM_NEWADDR, REPLACE, format!("add address {address}/{bits}"), |out| {
-            out.extend_from_slice(&[family, bits, 0, 0]);
-            out.extend_from_slice(&index.to_ne_bytes());
-            attribute(out, libc::IFA_LOCAL, &nft::octets(address));
-            attribute(out, libc::IFA_ADDRESS, &nft::octets(address));
+            out.append(&[family, bits, 0, 0]);
+            out.append(&index.to_ne_bytes());
+            out.attr(libc::IFA_LOCAL, &nft::octets(address));
+            out.attr(libc::IFA_ADDRESS, &nft::octets(address));
             if address.is_ipv6() {
-                attribute(out, IFA_FLAGS, &(libc::IFA_F_NODAD | libc::IFA_F_NOPREFIXROUTE).to_ne_bytes());
+                out.attr(IFA_FLAGS, &(libc::IFA_F_NODAD | libc::IFA_F_NOPREFIXROUTE).to_ne_bytes());
             }
         });
     }
@@ -107,10 +104,10 @@ impl Batch {
         let (family, bits) = family_and_bits(destination);
         self.message(libc::RTM_NEWROUTE, REPLACE, format!("add route to {destination}/{bits}"), |out| {
             route_header(out, family, bits, libc::RT_SCOPE_LINK);
-            attribute(out, libc::RTA_DST, &nft::octets(destination));
-            attribute(out, libc::RTA_OIF, &index.to_ne_bytes());
+            out.attr(libc::RTA_DST, &nft::octets(destination));
+            out.attr(libc::RTA_OIF, &index.to_ne_bytes());
             if let Some(source) = source {
-                attribute(out, libc::RTA_PREFSRC, &nft::octets(source));
+                out.attr(libc::RTA_PREFSRC, &nft::octets(source));
             }
         });
     }
@@ -119,8 +116,8 @@ impl Batch {
         let gateway = gateway.into();
         self.message(libc::RTM_NEWROUTE, REPLACE, format!("add default route via {gateway}"), |out| {
             route_header(out, family_and_bits(gateway).0, 0, libc::RT_SCOPE_UNIVERSE);
-            attribute(out, libc::RTA_GATEWAY, &nft::octets(gateway));
-            attribute(out, libc::RTA_OIF, &index.to_ne_bytes());
+            out.attr(libc::RTA_GATEWAY, &nft::octets(gateway));
+            out.attr(libc::RTA_OIF, &index.to_ne_bytes());
         });
     }
 
@@ -128,12 +125,12 @@ impl Batch {
     pub fn neighbour(&mut self, index: u32, address: impl Into<IpAddr>, mac: Mac) {
         let address = address.into();
         self.message(libc::RTM_NEWNEIGH, REPLACE, format!("add neighbour {address}"), |out| {
-            out.extend_from_slice(&[family_and_bits(address).0, 0, 0, 0]);
-            out.extend_from_slice(&index.to_ne_bytes());
-            out.extend_from_slice(&libc::NUD_PERMANENT.to_ne_bytes());
-            out.extend_from_slice(&[0, 0]);
-            attribute(out, libc::NDA_DST, &nft::octets(address));
-            attribute(out, libc::NDA_LLADDR, &mac);
+            out.append(&[family_and_bits(address).0, 0, 0, 0]);
+            out.append(&index.to_ne_bytes());
+            out.append(&libc::NUD_PERMANENT.to_ne_bytes());
+            out.append(&[0, 0]);
+            out.attr(libc::NDA_DST, &nft::octets(address));
+            out.attr(libc::NDA_LLADDR, &mac);
         });
     }
 }
@@ -142,83 +139,45 @@ fn family_and_bits(address: IpAddr) -> (u8, u8) {
     if address.is_ipv4() { (libc::AF_INET as u8, 32) } else { (libc::AF_INET6 as u8, 128) }
 }
 
-fn link_header(out: &mut Vec<u8>, index: i32, up: u32) {
-    out.extend_from_slice(&[libc::AF_UNSPEC as u8, 0, 0, 0]);
-    out.extend_from_slice(&index.to_ne_bytes());
-    out.extend_from_slice(&up.to_ne_bytes());
-    out.extend_from_slice(&up.to_ne_bytes());
+fn link_header(out: &mut Writer, index: i32, up: u32) {
+    out.append(&[libc::AF_UNSPEC as u8, 0, 0, 0]);
+    out.append(&index.to_ne_bytes());
+    out.append(&up.to_ne_bytes());
+    out.append(&up.to_ne_bytes());
 }
 
-fn link_attributes(out: &mut Vec<u8>, end: &VethEnd<'_>, mtu: u32) {
-    attribute(out, libc::IFLA_IFNAME, &terminated(end.name));
-    attribute(out, libc::IFLA_ADDRESS, &end.mac);
-    attribute(out, libc::IFLA_MTU, &mtu.to_ne_bytes());
+fn link_attributes(out: &mut Writer, end: &VethEnd<'_>, mtu: u32) {
+    out.attr_str(libc::IFLA_IFNAME, end.name);
+    out.attr(libc::IFLA_ADDRESS, &end.mac);
+    out.attr(libc::IFLA_MTU, &mtu.to_ne_bytes());
 }
 
-fn route_header(out: &mut Vec<u8>, family: u8, prefix: u8, scope: u8) {
+fn route_header(out: &mut Writer, family: u8, prefix: u8, scope: u8) {
     let (table, protocol, kind) = (libc::RT_TABLE_MAIN, libc::RTPROT_STATIC, libc::RTN_UNICAST);
-    out.extend_from_slice(&[family, prefix, 0, 0, table, protocol, scope, kind, 0, 0, 0, 0]);
-}
-
-fn attribute(out: &mut Vec<u8>, kind: u16, value: &[u8]) {
-    out.extend_from_slice(&((4 + value.len()) as u16).to_ne_bytes());
-    out.extend_from_slice(&kind.to_ne_bytes());
-    out.extend_from_slice(value);
-    out.resize(out.len().next_multiple_of(4), 0);
-}
-
-fn nested(out: &mut Vec<u8>, kind: u16, body: impl FnOnce(&mut Vec<u8>)) {
-    let start = out.len();
-    out.extend_from_slice(&[0, 0]);
-    out.extend_from_slice(&(kind | libc::NLA_F_NESTED as u16).to_ne_bytes());
-    body(out);
-    let length = ((out.len() - start) as u16).to_ne_bytes();
-    if let Some(place) = out.get_mut(start..start + 2) {
-        place.copy_from_slice(&length);
-    }
-}
-
-fn set_length32(out: &mut [u8], start: usize) {
-    let length = ((out.len() - start) as u32).to_ne_bytes();
-    if let Some(place) = out.get_mut(start..start + 4) {
-        place.copy_from_slice(&length);
-    }
-}
-
-fn terminated(name: &str) -> Vec<u8> {
-    let mut bytes = name.as_bytes().to_vec();
-    bytes.push(0);
-    bytes
+    out.append(&[family, prefix, 0, 0, table, protocol, scope, kind, 0, 0, 0, 0]);
 }
 
 /// A netlink socket of the network namespace that the thread was in when it opened it.
-pub struct Socket(OwnedFd);
+pub struct Socket(netlink::Socket);
 
 impl Socket {
     pub fn open() -> io::Result<Socket> {
-        // SAFETY: integers only.
-        let raw = unsafe { libc::socket(libc::AF_NETLINK, libc::SOCK_RAW | libc::SOCK_CLOEXEC, libc::NETLINK_ROUTE) };
-        // SAFETY: socket returned a new descriptor.
-        Ok(Socket(unsafe { OwnedFd::from_raw_fd(Errno::result(raw)?) }))
+        Ok(Socket(netlink::Socket::open(Protocol::NetlinkRoute)?))
     }
 
     /// Sends the batch and waits for every answer; the error names the first request that failed.
     pub fn apply(&self, batch: &Batch) -> io::Result<()> {
-        self.send(&batch.bytes)?;
+        self.0.send(batch.writer.bytes())?;
         let mut first = Ok(());
         let mut open = batch.subjects.len();
         while open > 0 {
             let mut buffer = [0u8; 8192];
-            let length = self.receive(&mut buffer)?;
-            for message in Messages(buffer.get(..length).unwrap_or(&[])) {
-                if message.kind != libc::NLMSG_ERROR as u16 {
-                    continue;
-                }
+            for message in messages(self.0.receive(&mut buffer)?) {
+                let Some((code, _)) = message.error() else { continue };
                 open = open.saturating_sub(1);
-                let code = read_i32(message.body, 0);
                 if code != 0 && first.is_ok() {
-                    let errno = Errno::from_raw(-code);
-                    let subject = batch.subjects.get(message.sequence as usize).map_or("request", String::as_str);
+                    let errno = Errno::from_raw(code);
+                    let subject = batch.subjects.get(message.seq as usize).map_or("request", String::as_str);
                     first = Err(io::Error::new(io::Error::from(errno).kind(), format!("{subject}: {errno}")));
                 }
             }
@@ -228,91 +187,35 @@ impl Socket {
 
     /// The link's index.
     pub fn index(&self, name: &str) -> io::Result<u32> {
-        let mut bytes = request(libc::RTM_GETLINK, REQUEST);
-        link_header(&mut bytes, 0, 0);
-        attribute(&mut bytes, libc::IFLA_IFNAME, &terminated(name));
-        set_length32(&mut bytes, 0);
-        self.send(&bytes)?;
-        let mut buffer = [0u8; 8192];
-        let length = self.receive(&mut buffer)?;
-        for message in Messages(buffer.get(..length).unwrap_or(&[])) {
-            if message.kind == libc::RTM_NEWLINK {
-                return Ok(read_i32(message.body, 4) as u32);
-            }
-            if message.kind == libc::NLMSG_ERROR as u16 {
-                return Err(Errno::from_raw(-read_i32(message.body, 0)).into());
-            }
-        }
-        Err(io::Error::new(io::ErrorKind::InvalidData, format!("no response for link {name}")))
+        Ok(self.link(name)?.ok_or(Errno::ENODEV)?.index)
     }
 
     /// Names of all links that begin with `prefix`.
     pub fn links(&self, prefix: &str) -> io::Result<Vec<String>> {
-        let mut bytes = request(libc::RTM_GETLINK, REQUEST | libc::NLM_F_DUMP as u16);
-        link_header(&mut bytes, 0, 0);
-        set_length32(&mut bytes, 0);
-        self.send(&bytes)?;
         let mut names = Vec::new();
-        let mut buffer = vec![0u8; 64 * 1024];
-        loop {
-            let length = self.receive(&mut buffer)?;
-            for message in Messages(buffer.get(..length).unwrap_or(&[])) {
-                if message.kind == libc::NLMSG_DONE as u16 {
-                    return Ok(names);
-                }
-                let name = (message.kind == libc::RTM_NEWLINK).then(|| link_name(message.body)).flatten();
-                names.extend(name.filter(|name| name.starts_with(prefix)));
-            }
-        }
+        self.dump(libc::RTM_GETLINK, &[0; IFINFOMSG], |body| {
+            names.extend(link_name(body).filter(|name| name.starts_with(prefix)));
+        })?;
+        Ok(names)
     }
 
-    fn send(&self, bytes: &[u8]) -> io::Result<()> {
-        // SAFETY: pointer and length of a live slice.
-        let sent = unsafe { libc::send(self.0.as_raw_fd(), bytes.as_ptr().cast(), bytes.len(), 0) };
-        Errno::result(sent)?;
+    /// Calls `each` with the body of every message in a dump. `header` selects what is dumped.
+    fn dump(&self, kind: u16, header: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+        self.request(kind, libc::NLM_F_DUMP as u16, |out| out.append(header))?;
+        let mut buffer = vec![0; DATAGRAM];
+        self.0.receive_dump(&mut buffer, 0, |message| {
+            each(message.body);
+            ControlFlow::Continue(())
+        })?;
         Ok(())
     }
 
-    fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            // SAFETY: pointer and length of a live slice.
-            let length = unsafe { libc::recv(self.0.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0) };
-            match Errno::result(length) {
-                Ok(length) => return Ok(length as usize),
-                Err(Errno::EINTR) => {}
-                Err(errno) => return Err(errno.into()),
-            }
-        }
-    }
-}
-
-fn request(kind: u16, flags: u16) -> Vec<u8> {
-    let mut bytes = vec![0; 4];
-    bytes.extend_from_slice(&kind.to_ne_bytes());
-    bytes.extend_from_slice(&flags.to_ne_bytes());
-    bytes.extend_from_slice(&[0; 8]);
-    bytes
-}
-
-struct Message<'a> {
-    kind: u16,
-    sequence: u32,
-    body: &'a [u8],
-}
-
-/// The messages in one datagram.
-struct Messages<'a>(&'a [u8]);
-
-impl<'a> Iterator for Messages<'a> {
-    type Item = Message<'a>;
-
-    fn next(&mut self) -> Option<Message<'a>> {
-        let length = u32::from_ne_bytes(self.0.get(..4)?.try_into().ok()?) as usize;
-        let kind = u16::from_ne_bytes(self.0.get(4..6)?.try_into().ok()?);
-        let sequence = u32::from_ne_bytes(self.0.get(8..12)?.try_into().ok()?);
-        let body = self.0.get(HEADER..length)?;
-        self.0 = self.0.get(length.next_multiple_of(4)..).unwrap_or(&[]);
-        Some(Message { kind, sequence, body })
+    fn request(&self, kind: u16, flags: u16, body: impl FnOnce(&mut Writer)) -> io::Result<()> {
+        let mut request = Writer::default();
+        request.begin_message(kind, REQUEST | flags, 0);
+        body(&mut request);
+        request.end();
+        Ok(self.0.send(request.bytes())?)
     }
 }
 
@@ -321,15 +224,6 @@ fn read_i32(body: &[u8], at: usize) -> i32 {
 }
 
 fn link_name(body: &[u8]) -> Option<String> {
-    let mut rest = body.get(IFINFOMSG..)?;
-    loop {
-        let length = usize::from(u16::from_ne_bytes(rest.get(..2)?.try_into().ok()?));
-        let kind = u16::from_ne_bytes(rest.get(2..4)?.try_into().ok()?);
-        let value = rest.get(4..length)?;
-        if kind == libc::IFLA_IFNAME {
-            let end = value.iter().position(|byte| *byte == 0).unwrap_or(value.len());
-            return Some(String::from_utf8_lossy(value.get(..end)?).into_owned());
-        }
-        rest = rest.get(length.next_multiple_of(4)..)?;
-    }
+    let value = Attrs(body.get(IFINFOMSG..)?).get(libc::IFLA_IFNAME)?;
+    Some(String::from_utf8_lossy(value.split(|byte| *byte == 0).next()?).into_owned())
 }

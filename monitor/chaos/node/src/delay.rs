@@ -1,11 +1,10 @@
 //! Delays a Pod's outgoing packets with the queueing discipline netem, in the calling thread's network namespace.
 
-use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use netlink::{Protocol, Socket, Writer};
 use nix::errno::Errno;
-use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket};
 
 use super::refusal;
 
@@ -25,7 +24,7 @@ const TCA_OPTIONS: u16 = 2;
 const TICK_SHIFT: u32 = 6;
 
 pub(super) fn add(id: &str, latency: Duration) -> Result<()> {
-    match request(RTM_NEWQDISC, CREATE_EXCLUSIVELY, id, &netem(latency)) {
+    match request(RTM_NEWQDISC, CREATE_EXCLUSIVELY, id, netem(latency).bytes()) {
         Err(Errno::ENOENT | Errno::EOPNOTSUPP) => Err(refusal(
             501,
             "its kernel lacks netem, which a delay needs: install the module sch_netem, or use `cox chaos loss`",
@@ -44,36 +43,31 @@ pub(super) fn remove(id: &str) -> Result<()> {
 }
 
 /// The attributes of a netem qdisc.
-fn netem(latency: Duration) -> Vec<u8> {
+fn netem(latency: Duration) -> Writer {
     let ticks = u32::try_from(latency.as_nanos() >> TICK_SHIFT).unwrap_or(u32::MAX);
     // `struct tc_netem_qopt`: latency, limit, loss, gap, duplicate, jitter.
     let options = [ticks, QUEUE_LIMIT, 0, 0, 0, 0].map(u32::to_ne_bytes).concat();
-    let mut bytes = Vec::new();
-    for (kind, value) in [(TCA_KIND, &b"netem\0"[..]), (TCA_OPTIONS, &options)] {
-        bytes.extend((4 + value.len() as u16).to_ne_bytes());
-        bytes.extend(kind.to_ne_bytes());
-        bytes.extend(value);
-        bytes.resize(bytes.len().next_multiple_of(4), 0);
-    }
-    bytes
+    let mut attributes = Writer::default();
+    attributes.attr_str(TCA_KIND, "netem");
+    attributes.attr(TCA_OPTIONS, &options);
+    attributes
 }
 
 /// Sends one rtnetlink message about the link's root qdisc, whose handle derives from the fault's ID.
 fn request(kind: u16, flags: u16, id: &str, attributes: &[u8]) -> nix::Result<()> {
     // The kernel assigns handles from 0x8000 on.
     let handle = (u32::from_str_radix(id, 16).unwrap_or(0) % 0x7fff + 1) << 16;
-    // The sequence number and port of `struct nlmsghdr`, then `struct tcmsg`.
-    let fields = [1, 0, 0, nix::net::if_::if_nametoindex(LINK)?, handle, TC_H_ROOT, 0].map(u32::to_ne_bytes).concat();
-    let length = (8 + fields.len() + attributes.len()) as u32;
-    let flags = flags | REQUEST_AND_ACK;
-    let message = [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &fields, attributes].concat();
-    let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkRoute)?;
-    send(socket.as_raw_fd(), &message, MsgFlags::empty())?;
-    // The kernel has handled the message when `send` returns. The acknowledgement has an errno after its header.
-    let mut response = [0; 1024];
-    recv(socket.as_raw_fd(), &mut response, MsgFlags::MSG_DONTWAIT)?;
-    match i32::from_ne_bytes([response[16], response[17], response[18], response[19]]) {
-        0 => Ok(()),
-        negative => Err(Errno::from_raw(negative.saturating_neg())),
+    // `struct tcmsg`: family, link, handle, parent, info.
+    let header = [0, nix::net::if_::if_nametoindex(LINK)?, handle, TC_H_ROOT, 0].map(u32::to_ne_bytes).concat();
+    let mut message = Writer::default();
+    message.begin_message(kind, flags | REQUEST_AND_ACK, 1);
+    message.append(&header);
+    message.append(attributes);
+    message.end();
+    let socket = Socket::open(Protocol::NetlinkRoute)?;
+    socket.send(message.bytes())?;
+    match socket.refusals(&mut [0; 1024])?.first() {
+        Some(refused) => Err(Errno::from_raw(refused.errno)),
+        None => Ok(()),
     }
 }

@@ -3,13 +3,9 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-use nft::netlink::Attrs;
-use nix::errno::Errno;
+use netlink::{Attrs, Writer, messages};
 
-use super::{
-    Batch, IFINFOMSG, Mac, Messages, NEW, REPLACE, REQUEST, Socket, VethEnd, attribute, link_attributes, link_header,
-    nested, read_i32, request, set_length32, terminated,
-};
+use super::{Batch, DATAGRAM, IFINFOMSG, Mac, NEW, REPLACE, Socket, VethEnd, link_attributes, link_header, read_i32};
 
 /// The size of `struct rtmsg`.
 const RTMSG: usize = 12;
@@ -18,8 +14,6 @@ const IFLA_BRPORT_ISOLATED: u16 = 33;
 const IFLA_PROP_LIST: u16 = 52;
 const IFLA_ALT_IFNAME: u16 = 53;
 const RTM_NEWLINKPROP: u16 = 108;
-/// The largest datagram that the kernel sends in a dump.
-const DATAGRAM: usize = 32 * 1024;
 
 /// A link as the kernel has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,20 +41,20 @@ impl Batch {
         self.message(libc::RTM_NEWLINK, NEW, format!("create bridge {name}"), |out| {
             link_header(out, 0, 0);
             link_attributes(out, &VethEnd { name, mac }, mtu);
-            nested(out, libc::IFLA_LINKINFO, |out| attribute(out, libc::IFLA_INFO_KIND, b"bridge"));
+            out.nested(libc::IFLA_LINKINFO, |out| out.attr(libc::IFLA_INFO_KIND, b"bridge"));
         });
     }
 
     /// Makes a link a port of the bridge with the index `bridge`.
     pub fn join_bridge(&mut self, name: &str, bridge: u32) {
-        self.change_link(name, "add to its bridge", |out| attribute(out, libc::IFLA_MASTER, &bridge.to_ne_bytes()));
+        self.change_link(name, "add to its bridge", |out| out.attr(libc::IFLA_MASTER, &bridge.to_ne_bytes()));
     }
 
     /// Lets a bridge send a frame back through the port that it arrived on.
     pub fn hairpin(&mut self, name: &str) {
         self.change_link(name, "set hairpin mode", |out| {
-            nested(out, libc::IFLA_LINKINFO, |out| {
-                nested(out, libc::IFLA_INFO_SLAVE_DATA, |out| attribute(out, IFLA_BRPORT_MODE, &[1]));
+            out.nested(libc::IFLA_LINKINFO, |out| {
+                out.nested(libc::IFLA_INFO_SLAVE_DATA, |out| out.attr(IFLA_BRPORT_MODE, &[1]));
             });
         });
     }
@@ -68,8 +62,8 @@ impl Batch {
     /// Keeps a port of a bridge from reaching the other isolated ports.
     pub fn isolate(&mut self, name: &str) {
         self.change_link(name, "isolate", |out| {
-            nested(out, libc::IFLA_LINKINFO, |out| {
-                nested(out, libc::IFLA_INFO_SLAVE_DATA, |out| attribute(out, IFLA_BRPORT_ISOLATED, &[1]));
+            out.nested(libc::IFLA_LINKINFO, |out| {
+                out.nested(libc::IFLA_INFO_SLAVE_DATA, |out| out.attr(IFLA_BRPORT_ISOLATED, &[1]));
             });
         });
     }
@@ -78,20 +72,20 @@ impl Batch {
     pub fn alternative_name(&mut self, name: &str, alternative: &str) {
         self.message(RTM_NEWLINKPROP, NEW, format!("link {name}: add the name {alternative}"), |out| {
             link_header(out, 0, 0);
-            attribute(out, libc::IFLA_IFNAME, &terminated(name));
-            nested(out, IFLA_PROP_LIST, |out| attribute(out, IFLA_ALT_IFNAME, &terminated(alternative)));
+            out.attr_str(libc::IFLA_IFNAME, name);
+            out.nested(IFLA_PROP_LIST, |out| out.attr_str(IFLA_ALT_IFNAME, alternative));
         });
     }
 
     /// Sets a link's MAC address.
     pub fn mac(&mut self, name: &str, mac: Mac) {
-        self.change_link(name, "set the MAC address", |out| attribute(out, libc::IFLA_ADDRESS, &mac));
+        self.change_link(name, "set the MAC address", |out| out.attr(libc::IFLA_ADDRESS, &mac));
     }
 
-    fn change_link(&mut self, name: &str, operation: &str, attributes: impl FnOnce(&mut Vec<u8>)) {
+    fn change_link(&mut self, name: &str, operation: &str, attributes: impl FnOnce(&mut Writer)) {
         self.message(libc::RTM_NEWLINK, 0, format!("link {name}: {operation}"), |out| {
             link_header(out, 0, 0);
-            attribute(out, libc::IFLA_IFNAME, &terminated(name));
+            out.attr_str(libc::IFLA_IFNAME, name);
             attributes(out);
         });
     }
@@ -101,13 +95,13 @@ impl Batch {
         let address = address.into();
         self.message(libc::RTM_NEWADDR, REPLACE, format!("add address {address}/{prefix}"), |out| {
             let flags = if address.is_ipv6() { libc::IFA_F_NODAD as u8 } else { 0 };
-            out.extend_from_slice(&[super::family_and_bits(address).0, prefix, flags, 0]);
-            out.extend_from_slice(&index.to_ne_bytes());
-            attribute(out, libc::IFA_LOCAL, &nft::octets(address));
-            attribute(out, libc::IFA_ADDRESS, &nft::octets(address));
+            out.append(&[super::family_and_bits(address).0, prefix, flags, 0]);
+            out.append(&index.to_ne_bytes());
+            out.attr(libc::IFA_LOCAL, &nft::octets(address));
+            out.attr(libc::IFA_ADDRESS, &nft::octets(address));
             if let IpAddr::V4(address) = address {
                 let broadcast = address.to_bits() | u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
-                attribute(out, libc::IFA_BROADCAST, &broadcast.to_be_bytes());
+                out.attr(libc::IFA_BROADCAST, &broadcast.to_be_bytes());
             }
         });
     }
@@ -118,7 +112,7 @@ impl Socket {
     pub fn link(&self, name: &str) -> io::Result<Option<Link>> {
         self.get_link(|out| {
             link_header(out, 0, 0);
-            attribute(out, libc::IFLA_IFNAME, &terminated(name));
+            out.attr_str(libc::IFLA_IFNAME, name);
         })
     }
 
@@ -131,13 +125,13 @@ impl Socket {
     pub fn alternative_name(&self, name: &str) -> io::Result<Option<String>> {
         let body = self.describe_link(|out| {
             link_header(out, 0, 0);
-            attribute(out, libc::IFLA_IFNAME, &terminated(name));
+            out.attr_str(libc::IFLA_IFNAME, name);
         })?;
         let names = body.as_ref().and_then(|body| Attrs(body.get(IFINFOMSG..)?).nested(IFLA_PROP_LIST));
         Ok(names.and_then(|names| names.get_str(IFLA_ALT_IFNAME)).map(str::to_owned))
     }
 
-    fn get_link(&self, selector: impl FnOnce(&mut Vec<u8>)) -> io::Result<Option<Link>> {
+    fn get_link(&self, selector: impl FnOnce(&mut Writer)) -> io::Result<Option<Link>> {
         Ok(self.describe_link(selector)?.map(|body| Link {
             index: read_i32(&body, 4).cast_unsigned(),
             mtu: number(Attrs(body.get(IFINFOMSG..).unwrap_or_default()), libc::IFLA_MTU).unwrap_or(0),
@@ -146,42 +140,24 @@ impl Socket {
     }
 
     /// The body of the kernel's message about one link.
-    fn describe_link(&self, selector: impl FnOnce(&mut Vec<u8>)) -> io::Result<Option<Vec<u8>>> {
-        let mut bytes = request(libc::RTM_GETLINK, REQUEST);
-        selector(&mut bytes);
-        set_length32(&mut bytes, 0);
-        self.send(&bytes)?;
+    fn describe_link(&self, selector: impl FnOnce(&mut Writer)) -> io::Result<Option<Vec<u8>>> {
+        self.request(libc::RTM_GETLINK, 0, selector)?;
         let mut buffer = vec![0; DATAGRAM];
-        let length = self.receive(&mut buffer)?;
-        let message = Messages(buffer.get(..length).unwrap_or_default()).next();
+        let message = messages(self.0.receive(&mut buffer)?).next();
         let message = message.ok_or_else(|| io::Error::other("malformed response to a request for a link"))?;
-        if message.kind != libc::RTM_NEWLINK {
-            return match Errno::from_raw(-read_i32(message.body, 0)) {
-                Errno::ENODEV => Ok(None),
-                errno => Err(errno.into()),
-            };
+        match message.error() {
+            None => Ok(Some(message.body.to_vec())),
+            Some((libc::ENODEV, _)) => Ok(None),
+            Some((errno, _)) => Err(io::Error::from_raw_os_error(errno)),
         }
-        Ok(Some(message.body.to_vec()))
     }
 
     /// The IPv4 routes of all tables. Those to one destination are in the order of their metrics.
     pub fn routes(&self) -> io::Result<Vec<Route>> {
-        let mut bytes = request(libc::RTM_GETROUTE, REQUEST | libc::NLM_F_DUMP as u16);
-        bytes.push(libc::AF_INET as u8);
-        bytes.extend_from_slice(&[0; RTMSG - 1]);
-        set_length32(&mut bytes, 0);
-        self.send(&bytes)?;
-        let (mut routes, mut buffer) = (Vec::new(), vec![0; DATAGRAM]);
-        loop {
-            let length = self.receive(&mut buffer)?;
-            for message in Messages(buffer.get(..length).unwrap_or_default()) {
-                match i32::from(message.kind) {
-                    libc::NLMSG_DONE => return Ok(routes),
-                    libc::NLMSG_ERROR => return Err(Errno::from_raw(-read_i32(message.body, 0)).into()),
-                    _ => routes.extend(route(message.body)),
-                }
-            }
-        }
+        let (mut header, mut routes) = ([0; RTMSG], Vec::new());
+        header[0] = libc::AF_INET as u8;
+        self.dump(libc::RTM_GETROUTE, &header, |body| routes.extend(route(body)))?;
+        Ok(routes)
     }
 }
 
