@@ -25,6 +25,23 @@ fn a_failed_login_names_its_host_and_changes_nothing() {
     write(hosts, "password", testkit::hosts::PASSWORD);
     refuses(hosts, &create(&format!("guest@{second} --sudo-password-file password")), &["not in the sudoers"]);
 
+    // A cloud image's forced command, and an account without a shell.
+    let cloud = r#"printf '#!/bin/sh\necho Please login as the user ubuntu.; exit 142\n' >/usr/local/bin/refuse
+        chmod 755 /usr/local/bin/refuse; sed -i '/^guest/s|/bin/sh|/usr/local/bin/refuse|' /etc/passwd"#;
+    hosts.sh(2, cloud).unwrap();
+    let guest = create(&format!("guest@{second}"));
+    refuses(hosts, &guest, &["(exit status: 142): Please login as the user ubuntu.", "USER@HOST"]);
+    hosts.sh(2, "sed -i '/^guest/s|/usr/local/bin/refuse|/usr/sbin/nologin|' /etc/passwd").unwrap();
+    refuses(hosts, &guest, &["This account is currently not available"]);
+
+    // As on Alpine, there is no systemd, and flock has no -w.
+    let alpine = r#"cd /usr/local/bin
+        printf '#!/bin/sh\n[ "$1" = -n ] && exec /usr/bin/flock "$@"; echo Usage >&2; exit 1\n' >flock
+        chmod 755 flock; rmdir /run/systemd/system"#;
+    hosts.sh(2, alpine).unwrap();
+    assert!(!refuses(hosts, &create(&second), &[&format!("{second}: systemd is missing")]).contains("holds"));
+    hosts.sh(2, "rm /usr/local/bin/flock; mkdir /run/systemd/system").unwrap();
+
     write(hosts, ".ssh/config", &format!("Host alias\nHostName {first}\n"));
     refuses(hosts, &create("alias"), &[&format!("alias: it is the same machine as {first}")]);
     write(hosts, ".ssh/known_hosts", "");
@@ -39,7 +56,7 @@ fn a_failed_check_or_a_blocked_port_changes_nothing() {
     let create = format!("create --server {} --agent {}", addresses(&[1, 2]), ip(3));
     hosts.sh(2, "hostname m1").unwrap();
     hosts.sh(3, "rmdir /run/systemd/system").unwrap();
-    refuses(hosts, &create, &["the same node name", &format!("{}: systemd is not running", ip(3))]);
+    refuses(hosts, &create, &["the same node name", &format!("{}: systemd is missing", ip(3))]);
     hosts.sh(2, "hostname m2").unwrap();
     hosts.sh(3, "mkdir /run/systemd/system").unwrap();
 

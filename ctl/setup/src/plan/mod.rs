@@ -228,7 +228,10 @@ fn check_host(hosts: &[Observed<'_>], steps: &[Step], index: usize, cluster: Opt
     let (Observed { spec, facts }, step) = (hosts[index], &steps[index]);
     let name = &step.node_name;
     if !facts.has_systemd {
-        bail!("systemd is not running\nhint: start `cox {} --detach` there by hand instead", step.mode.name());
+        bail!(
+            "systemd is missing or not running\nhint: start `cox {} --detach` there by hand instead",
+            step.mode.name()
+        );
     }
     if let Some(other) = steps[..index].iter().position(|other| other.node_name == *name) {
         let other = &hosts[other].spec.target;

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 pub use self::login::{Login, SshArgs};
-use self::process::MARK;
+use self::process::{MARK, NoShell};
 pub use self::process::{Output, Process};
 use crate::target::Target;
 
@@ -37,13 +37,29 @@ pub const TIMEOUT: Duration = Duration::from_secs(180);
 /// Put this before a command that may outlive an interrupted run. The next run waits for it to end.
 pub const EXCLUSIVE: &str = "flock -o /run/cox-cluster.step";
 const HEARTBEAT: Duration = Duration::from_secs(10);
-/// Holds the lock while heartbeats arrive, or prints its holder.
+/// Holds the lock while heartbeats arrive, or prints `held` and its holder.
+///
+/// BusyBox's `flock` has no `-w`. With `-n`, both it and util-linux's exit silently with 1 only if the lock is held.
 const LOCK: &str = r#"umask 077
-command -v flock >/dev/null || { echo "flock is not installed" >&2; exit 1; }
+command -v flock >/dev/null || {
+    [ -d /run/systemd/system ] || echo "systemd is missing or not running" >&2
+    echo "flock is not installed" >&2; exit 1
+}
+take() {
+    seconds=$2
+    until why=$(flock -n "$1" 2>&1); do
+        status=$?
+        [ "$status:$why" = 1: ] || { echo "flock failed with exit status $status: $why" >&2; exit 1; }
+        [ $((seconds -= 1)) -ge 0 ] || return 1
+        sleep 1
+    done
+}
 exec 9>>/run/cox-cluster.lock
-flock -w 2 9 || { echo "$(cat /run/cox-cluster.lock)"; exit; }
+take 9 2 || { echo "held $(cat /run/cox-cluster.lock)"; exit; }
 echo "$holder" >/run/cox-cluster.lock
-flock -w 150 /run/cox-cluster.step true 9>&- || { echo "a step of an earlier run is still running" >&2; exit 1; }
+exec 8>>/run/cox-cluster.step
+take 8 150 || { echo "a step of an earlier run is still running" >&2; exit 1; }
+exec 8>&-
 echo locked
 while [ -n "$(timeout 60 head -c 1)" ]; do :; done"#;
 
@@ -91,8 +107,15 @@ impl Ssh {
             reconnecting: Mutex::default(),
             socket_dir: socket_dir.context("cannot create a directory for the SSH socket")?,
         };
-        let hint = "check that `ssh` can log in to this host. Without a terminal, its host key must be known already";
-        ssh.open().map_err(|error| anyhow!("cannot connect: {error:#}\nhint: {hint}"))?;
+        ssh.open().map_err(|error| {
+            let hint = if error.is::<NoShell>() {
+                "name a user who has a shell and may use sudo, as in USER@HOST. If the password has expired, change it \
+                 with `ssh` first"
+            } else {
+                "check that `ssh` can log in to this host. Without a terminal, its host key must be known already"
+            };
+            anyhow!("cannot connect: {error:#}\nhint: {hint}")
+        })?;
         let script = r#"if [ "$(id -u)" = 0 ]; then echo root
             elif sudo -n sh -c : ; then echo sudo
             elif command -v sudo >/dev/null; then echo password; fi"#;
@@ -121,7 +144,7 @@ impl Ssh {
             master.line(TIMEOUT).map(|_| master)
         };
         let master = match attempt("-oBatchMode=yes") {
-            Err(_) if self.login.is_interactive => {
+            Err(error) if self.login.is_interactive && !error.is::<NoShell>() => {
                 let _terminal = self.login.terminal.lock();
                 attempt("-oBatchMode=no")?
             }
@@ -149,15 +172,16 @@ impl Ssh {
         let holder = format!("{id} {} process {pid} on {}", self.target, machine.display());
         let mut process = self.start(&format!("holder={}\n{LOCK}", quote(&holder)))?;
         let response = process.line(TIMEOUT).context("cannot lock the host")?;
-        match util::terminal::escape_line(&response).splitn(3, ' ').collect::<Vec<_>>()[..] {
+        match util::terminal::escape_line(&response).splitn(4, ' ').collect::<Vec<_>>()[..] {
             ["locked"] => {}
-            [run, other, _] if run == id && other != self.target.to_string() => {
+            ["held", run, other, _] if run == id && other != self.target.to_string() => {
                 bail!("it is the same machine as {other}\nhint: list each machine once")
             }
-            ref words => bail!(
+            ["held", ref holder @ ..] => bail!(
                 "another `cox cluster` holds this host's lock ({})\nhint: wait until it has ended",
-                words.get(2).unwrap_or(&"unknown process")
+                holder.get(2).unwrap_or(&"unknown process")
             ),
+            ref words => bail!("cannot lock the host: unexpected output: {}", words.join(" ")),
         }
         let mut stdin = process.take_stdin()?;
         std::thread::spawn(move || {
@@ -272,6 +296,24 @@ mod tests {
         assert!(run("echo $PATH").unwrap().contains(":/usr/local/bin:"));
         assert!(!run("env").unwrap().contains("proxy.test"));
         assert!(run(&format!("{RESTORE_PROXY}; env")).unwrap().contains("HTTPS_PROXY=http://proxy.test"));
+    }
+
+    #[test]
+    fn only_a_conflict_counts_as_a_held_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let script = LOCK.replace("/run/", &format!("{}/", dir.path().display()));
+        let lock = |flock: &str| run(&format!("holder=me; sleep() {{ :; }}; flock() {{ {flock}; }}\n{script}"));
+        // BusyBox has none of the other options.
+        assert_eq!(lock(r#"[ "$1" = -n ] || { echo Usage >&2; return 1; }"#).unwrap(), "locked\n");
+        assert_eq!(lock("return 1").unwrap(), "held me\n");
+        for (flock, expected) in [
+            ("echo No locks available >&2; return 1", "flock failed with exit status 1: No locks available"),
+            ("return 65", "flock failed with exit status 65:"),
+            (r#"[ "$2" = 9 ]"#, "a step of an earlier run is still running"),
+            (r#"[ "$2" = 9 ] || return 65"#, "flock failed with exit status 65:"),
+        ] {
+            assert_eq!(lock(flock).unwrap_err().to_string(), expected);
+        }
     }
 
     #[test]

@@ -8,8 +8,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail};
 
 const MAX_OUTPUT: usize = 64 << 20;
-/// How many lines of standard error are shown of a script that did not end.
+/// How many lines of each stream are shown of a script that did not end.
 const MAX_ERROR_LINES: usize = 20;
+const MAX_ERROR_LINE_CHARS: usize = 1000;
+/// How much is kept of what a login prints before the script begins.
+const MAX_BANNER: usize = 64 << 10;
 /// Scripts print this line first, on both streams. What precedes it comes from the login's banners and profiles.
 pub(super) const MARK: &str = "cox-output-begins";
 
@@ -35,6 +38,18 @@ impl Output {
         }
     }
 }
+
+/// The host accepted the login, but did not start the script, as with a forced command or a `nologin` shell.
+#[derive(Debug)]
+pub(super) struct NoShell(String);
+
+impl std::fmt::Display for NoShell {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for NoShell {}
 
 enum Chunk {
     Stdout(Vec<u8>),
@@ -70,9 +85,20 @@ fn after_mark(bytes: &[u8]) -> String {
 fn skip_banner(bytes: &mut Vec<u8>) -> bool {
     let line = format!("{MARK}\n");
     let start = bytes.windows(line.len()).position(|window| window == line.as_bytes());
-    let Some(start) = start else { return false };
+    let Some(start) = start else {
+        bytes.drain(..bytes.len().saturating_sub(MAX_BANNER));
+        return false;
+    };
     bytes.drain(..start + line.len());
     true
+}
+
+/// The last lines of a stream that are not blank, safe to print.
+fn last_lines(text: &str) -> Vec<String> {
+    let lines: Vec<&str> = text.lines().map(str::trim_end).filter(|line| !line.is_empty()).collect();
+    let last = lines.iter().skip(lines.len().saturating_sub(MAX_ERROR_LINES));
+    let shortened = last.map(|line| line.chars().take(MAX_ERROR_LINE_CHARS).collect::<String>());
+    shortened.map(|line| util::terminal::escape(&line).into_owned()).collect()
 }
 
 impl Process {
@@ -100,14 +126,16 @@ impl Process {
         }
     }
 
-    /// An error with the end of what the script and `ssh` have printed on standard error.
+    /// What the login has printed on standard output, unless the script has begun: a script's output may be secret.
+    fn login_output(&self) -> Vec<String> {
+        let text = String::from_utf8_lossy(&self.stdout);
+        if self.has_begun || text.contains(MARK) { Vec::new() } else { last_lines(&text) }
+    }
+
+    /// An error with the login's output, and the end of what the script and `ssh` have printed on standard error.
     fn failure(&self, what: &str) -> anyhow::Error {
-        let text = after_mark(&self.stderr);
-        let lines: Vec<&str> = text.trim().lines().collect();
-        match &lines[lines.len().saturating_sub(MAX_ERROR_LINES)..] {
-            [] => anyhow!("{what}"),
-            last => anyhow!("{what}: {}", util::terminal::escape(&last.join("\n"))),
-        }
+        let lines = [self.login_output(), last_lines(&after_mark(&self.stderr))].concat();
+        if lines.is_empty() { anyhow!("{what}") } else { anyhow!("{what}: {}", lines.join("\n")) }
     }
 
     /// Returns false when both streams have ended.
@@ -130,18 +158,24 @@ impl Process {
     pub fn line(&mut self, timeout: Duration) -> Result<String> {
         let began = Instant::now();
         loop {
-            while let Some(end) = self.stdout.iter().position(|byte| *byte == b'\n') {
-                let line = String::from_utf8_lossy(self.stdout.drain(..=end).as_slice()).trim_end().to_owned();
-                if self.has_begun {
-                    return Ok(line);
-                }
-                self.has_begun = line.ends_with(MARK);
+            self.has_begun = self.has_begun || skip_banner(&mut self.stdout);
+            if self.has_begun
+                && let Some(end) = self.stdout.iter().position(|byte| *byte == b'\n')
+            {
+                return Ok(String::from_utf8_lossy(self.stdout.drain(..=end).as_slice()).trim_end().to_owned());
             }
             if !self.receive(began, timeout)? {
-                let stderr = after_mark(&self.stderr);
-                return Output { success: false, code: None, stdout: String::new(), stderr }.checked();
+                break;
             }
         }
+        let status = self.child.wait().context("cannot wait for ssh")?;
+        let has_logged_in = !matches!(status.code(), None | Some(255)) || !self.login_output().is_empty();
+        if has_logged_in && !self.has_begun {
+            let error = self.failure(&format!("the login ran no command ({status})"));
+            return Err(NoShell(error.to_string()).into());
+        }
+        Output { success: false, code: status.code(), stdout: String::new(), stderr: after_mark(&self.stderr) }
+            .checked()
     }
 
     /// Sends all of `input`, passes the output on as it arrives, and returns the exit code. It has no timeout, because
@@ -190,5 +224,47 @@ impl Drop for Process {
     fn drop(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    fn login(script: &str) -> Process {
+        Process::spawn(Command::new("sh").args(["-c", script])).unwrap()
+    }
+
+    #[test]
+    fn a_login_that_runs_no_command_shows_its_response() {
+        for (script, expected) in [
+            (
+                r#"echo 'Please login as the user "ubuntu".'; echo; echo Banner >&2; exit 142"#,
+                "(exit status: 142): Please login as the user \"ubuntu\".\nBanner",
+            ),
+            ("printf 'Not available.'; exit 1", "(exit status: 1): Not available."),
+            (r"printf 'Password expired.\r\n' >&2; exit 1", "(exit status: 1): Password expired."),
+            (r"printf '\033[2Ja\rb\n'; exit 255", r"(exit status: 255): ^[[2Ja\rb"),
+            ("exit 0", "(exit status: 0)"),
+        ] {
+            let error = login(script).line(TIMEOUT).unwrap_err();
+            assert!(error.is::<NoShell>(), "{script}");
+            assert_eq!(error.to_string(), format!("the login ran no command {expected}"));
+        }
+        let long = login("seq 100000; printf %09000d 1").line(TIMEOUT).unwrap_err().to_string();
+        assert!(long.contains("\n100000\n") && long.len() < 2000, "{long}");
+    }
+
+    #[test]
+    fn other_failures_show_only_standard_error() {
+        let error = login("echo Connection refused >&2; exit 255").line(TIMEOUT).unwrap_err();
+        assert!(!error.is::<NoShell>() && error.to_string() == "Connection refused", "{error}");
+        let script = format!("echo Welcome; echo {MARK}; printf secret; echo closed >&2; exit 255");
+        assert_eq!(login(&script).line(TIMEOUT).unwrap_err().to_string(), "closed");
+        let error = login(&script).finish(TIMEOUT).err().unwrap();
+        assert_eq!(error.to_string(), "ssh failed (exit status: 255): closed");
     }
 }
