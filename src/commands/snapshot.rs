@@ -38,6 +38,9 @@ pub fn run(action: SnapshotAction) -> Result<()> {
 
 /// The file is read back before it gets its name: one that is there is whole.
 fn save(file: &Path, source: &SourceArgs) -> Result<()> {
+    if source.endpoints.is_empty() {
+        ctl_cluster::local::require_access(&source.data_dir, "snapshot save")?;
+    }
     let cluster = cluster_of(&source.data_dir).filter(|_| source.endpoints.is_empty());
     let bytes = if let Some(layout) = &cluster {
         layout.refuse_agent("snapshot save")?;

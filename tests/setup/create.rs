@@ -131,6 +131,9 @@ fn add_a_host_twice_at_once(hosts: &Hosts) {
     });
     assert_eq!(hosts.systemctl_calls(3).iter().filter(|verb| *verb == "restart").count(), 1);
     assert_nodes(&hosts.kubectl().unwrap(), &["m1", "m2", "m3"]);
+    for server_or_agent in [1, 3] {
+        crate::support::assert_needs_root(hosts, server_or_agent);
+    }
 }
 
 fn edit_settings(hosts: &Hosts) {

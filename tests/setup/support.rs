@@ -82,6 +82,16 @@ pub fn assert_nodes(kubectl: &Kubectl, names: &[&str]) {
     }
 }
 
+/// Asserts that the commands for a host's own cluster tell a user without a kubeconfig to use sudo.
+#[track_caller]
+pub fn assert_needs_root(hosts: &Hosts, number: usize) {
+    let as_guest = "setpriv --reuid=guest --regid=guest --clear-groups env --chdir=/ HOME=/home/guest";
+    for line in ["status", "token list", "member list", "certificates", "backup list", "snapshot save /tmp/file"] {
+        let output = hosts.sh(number, &format!("! {as_guest} cox {line} 2>&1")).unwrap();
+        assert!(output.contains("needs root") && output.contains("sudo cox"), "{line}: {output}");
+    }
+}
+
 /// What a change to a host would show in: its service's process and history, and its files outside the data directory.
 fn snapshot(hosts: &Hosts, number: usize) -> String {
     let list = r"find etc usr opt home root tmp var/tmp ! -type d -printf '%p %T@\n' | sort; ls var/lib";

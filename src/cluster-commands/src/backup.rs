@@ -321,9 +321,7 @@ fn restore(args: &RestoreArgs) -> Result<()> {
 
 /// The layout of a data directory that the caller may read.
 fn open(dir: &Path, verb: &str) -> Result<Layout> {
-    if std::fs::read_dir(dir).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied) {
-        bail!("cannot read {}: permission denied\nhint: run `sudo cox backup {verb}`", dir.display());
-    }
+    crate::session::require_access(dir, &format!("backup {verb}"))?;
     Layout::at(dir)
 }
 

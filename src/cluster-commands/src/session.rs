@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, bail};
 use control_plane::admin_client::{AdminClient, CallError};
 use control_plane::request::Request;
-pub use ctl_cluster::local::{require_node, require_server};
+pub use ctl_cluster::local::{require_access, require_node, require_server};
 use datadir::layout::Layout;
 use futures::future::LocalBoxFuture;
 use host::{block, netns};

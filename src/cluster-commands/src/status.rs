@@ -27,6 +27,7 @@ use crate::certificates;
 
 pub fn run(args: &StatusArgs) -> Result<()> {
     crate::kubeconfig::warn_of_expiry();
+    crate::session::require_access(&args.report.dir.data_dir, "status")?;
     let layout = Layout::at(&args.report.dir.data_dir)?;
     let mut report = Report::new(args.report.output);
     let pid = layout.running();

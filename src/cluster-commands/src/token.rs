@@ -37,6 +37,12 @@ pub fn run(action: TokenAction) -> Result<()> {
         TokenAction::Create { dir, .. } | TokenAction::Delete { dir, .. } => dir,
         TokenAction::List(ReportArgs { dir, .. }) => dir,
     };
+    let command = match &action {
+        TokenAction::Create { .. } => "token create",
+        TokenAction::Delete { .. } => "token delete",
+        TokenAction::List(_) => "token list",
+    };
+    crate::session::require_access(&dir.data_dir, command)?;
     let layout = Layout::at(&dir.data_dir)?;
     layout.refuse_agent("token")?;
     netns::enter(&layout)?;
