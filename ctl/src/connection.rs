@@ -109,6 +109,11 @@ impl ClusterArgs {
     }
 }
 
+/// Whether the user has no kubeconfig, so that the one of this machine's cluster takes its place.
+pub fn uses_local_kubeconfig() -> bool {
+    kubeconfig::local_fallback().is_some()
+}
+
 /// A kubeconfig as JSON, so that one incomplete entry does not hide which context is current.
 struct File {
     path: PathBuf,

@@ -89,6 +89,17 @@ fn the_readmes_lab_survives_a_power_cut_and_leaves_nothing() {
 
     host.sh(&format!("{up}\ncox image load base.tar\ncd tour\n{build}\n{scale}")).unwrap();
     let cgroups = cgroup_listing(&host);
+    // A stopped cluster on the host changes the target of no command, but destructive ones need a flag.
+    host.sh("mkdir -p $COX_DATA_DIR/pki; : >$COX_DATA_DIR/pki/ca.crt").unwrap();
+    assert!(host.run("status").contains("server-3"));
+    assert!(host.run("member list").contains("server-3"));
+    assert!(host.run("kubeconfig print").contains(host.labs()[0]["api"].as_str().unwrap()));
+    assert!(host.sh("cox status --data-dir $COX_DATA_DIR").unwrap().contains("no cluster is running"));
+    for line in ["member remove server-3", "backup restore file --yes", "secrets rotate-key"] {
+        assert_fails(&host, &format!("cox {line}"), "`--context cox-lab-default` for the lab");
+    }
+    host.sh("cox token delete $(cox token create | cut -d. -f1) --context cox-lab-default").unwrap();
+    host.sh("rm $COX_DATA_DIR/pki/ca.crt; rmdir $COX_DATA_DIR/pki").unwrap();
     let ids = "cox get nodes -o jsonpath='{.items[*].status.nodeInfo.machineID}' | xargs -n1 | sort -u | wc -l";
     assert_eq!(host.sh(ids).unwrap(), "3\n");
     let from_node = "cox lab shell server-2 -- curl -sS --noproxy '*' -m 10 http://world.example/";

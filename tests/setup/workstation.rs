@@ -92,6 +92,7 @@ fn the_client_without_root_follows_the_tour_and_the_guides() {
 
     follow_the_tour(workstation);
     read_the_state(workstation);
+    get_kubeconfigs_with_the_contexts_address(workstation);
     follow_the_backup_guide(workstation);
     follow_the_access_guide(workstation);
     follow_the_upgrade_guide(workstation);
@@ -133,6 +134,23 @@ fn read_the_state(workstation: &Workstation) {
     workstation.fails("cox token delete absent", "absent");
     let certificates = workstation.sh(&format!("cox certificates --ssh-host {} 2>&1", ip(2)));
     assert_in_order(&certificates, &[&format!("running on {}", ip(2)), "Valid"]);
+}
+
+/// The context's address is not the one that a server would choose.
+fn get_kubeconfigs_with_the_contexts_address(workstation: &Workstation) {
+    let url = format!("https://{}:6443", ip(3));
+    workstation.sh(&format!("cp .kube/config direct; cox config set-cluster home --server {url} --kubeconfig direct"));
+    for (line, expected) in [
+        ("create --user ann", url.clone()),
+        ("print", url),
+        ("print --cluster-file cluster.yaml", format!("https://{API_ADDRESS}:6443")),
+    ] {
+        let text = workstation.sh(&format!(
+            "KUBECONFIG=direct cox kubeconfig {line} >new
+            cox --kubeconfig new get --raw /version >&2; grep server: new"
+        ));
+        assert!(text.contains(&expected), "{line}: {text}");
+    }
 }
 
 fn follow_the_backup_guide(workstation: &Workstation) {

@@ -94,6 +94,15 @@ fn a_command_never_reports_on_a_cluster_that_it_has_not_reached() {
 }
 
 #[test]
+fn a_labs_context_never_leads_to_the_servers_of_a_cluster_file() {
+    let workstation = Workstation::new();
+    workstation.write("config", &KUBECONFIG.replace("home", "cox-lab-copy"));
+    workstation.write("cluster.yaml", "servers: []\n");
+    let error = workstation.cox("member remove a").unwrap_err();
+    assert!(error.contains("needs root, because the context cox-lab-copy is a lab"), "{error}");
+}
+
+#[test]
 fn a_directory_is_rendered_without_the_server() {
     let workstation = Workstation::new();
     workstation.write("greeting.yaml", CONFIG_MAP);

@@ -103,7 +103,7 @@ pub enum KubeconfigAction {
 
 #[derive(Args, Clone, Debug)]
 pub struct KubeconfigPrintArgs {
-    /// URL at which you reach the API server [default: 127.0.0.1, at the server's port]
+    /// URL at which you reach the API server [default: the context's; on a server, 127.0.0.1 at its port]
     #[arg(long, value_name = "URL", value_parser = parse_server)]
     pub server: Option<String>,
     #[command(flatten)]
@@ -121,7 +121,7 @@ pub struct KubeconfigCreateArgs {
     /// Lifetime of the certificate, such as 30d or 8h
     #[arg(long, value_name = "DURATION", default_value = "90d", value_parser = parse_ttl)]
     pub ttl: Duration,
-    /// URL at which the user reaches the cluster [default: the API address, else this server's]
+    /// URL for the user [default: the context's; on a server, the API address or its own]
     #[arg(long, value_name = "URL", value_parser = parse_server)]
     pub server: Option<String>,
     /// Default namespace of the user's context

@@ -193,6 +193,12 @@ impl<'a> Admin<'a> {
     }
 }
 
+/// The URL at which this machine reaches the API of a server's cluster, if it does.
+pub fn reachable_url(server: &Host) -> Result<Option<String>> {
+    let all = addresses(&[server]);
+    Ok(Admin::fetch(server, "cox")?.choose(&all).map(|address| address.url.clone()))
+}
+
 /// Adds the cluster's context, or updates its address, CA and credentials. `servers` must not be empty.
 pub fn merge(servers: &[&Host], options: &Options<'_>) -> Result<()> {
     let (facts, name) = (&servers[0].facts, options.name.unwrap_or("cox"));

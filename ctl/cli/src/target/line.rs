@@ -5,6 +5,8 @@ use std::ffi::OsString;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
+const SERVER: &str = "server";
+
 /// One flag or positional argument that the user gave.
 #[derive(Clone, Debug)]
 pub struct Word {
@@ -48,6 +50,20 @@ impl Line {
         self.words.retain(|word| word.id != id);
     }
 
+    /// Whether the command writes a kubeconfig, and the user has not given its address. The server's own default may
+    /// work only on that machine, or in its private network.
+    pub fn lacks_server(&self) -> bool {
+        matches!(self.path.as_str(), "kubeconfig create" | "kubeconfig print")
+            && self.words.iter().all(|word| word.id != SERVER)
+    }
+
+    /// Adds `--server URL` if the command [lacks it](Self::lacks_server).
+    pub fn default_server(&mut self, url: &str) {
+        if self.lacks_server() {
+            self.words.push(Word { id: SERVER.to_owned(), flag: Some(SERVER.to_owned()), value: Some(url.into()) });
+        }
+    }
+
     /// The arguments of `cox`. No value can be read as a flag.
     pub fn to_args(&self) -> Vec<OsString> {
         let mut args: Vec<OsString> = self.path.split(' ').map(OsString::from).collect();
@@ -75,6 +91,24 @@ mod tests {
     use super::*;
     use crate::client::Cli;
     use crate::target::innermost;
+
+    #[test]
+    fn only_a_kubeconfig_without_an_address_gets_the_default() {
+        for (given, expected) in [
+            ("kubeconfig create --user a", "kubeconfig create --user=a --server=https://public"),
+            ("kubeconfig print", "kubeconfig print --server=https://public"),
+            ("kubeconfig print --server https://own", "kubeconfig print --server=https://own"),
+            ("member rejoin", "member rejoin"),
+            ("token create", "token create"),
+        ] {
+            let matches =
+                crate::tree::<Cli>().try_get_matches_from(["cox"].into_iter().chain(given.split(' '))).unwrap();
+            let (path, matches) = innermost(&matches);
+            let mut line = Line::of(&Cli::command(), &path, matches);
+            line.default_server("https://public");
+            assert_eq!(line.to_args(), expected.split(' ').map(OsString::from).collect::<Vec<_>>(), "{given}");
+        }
+    }
 
     #[test]
     fn the_commands_own_arguments_are_kept_and_no_default_is_added() {

@@ -48,7 +48,7 @@ fn add_below(mut command: Command, parent: &str) -> Command {
     let way = plan::way(&path).filter(|way| *way != Way::Registry);
     if way.is_some() {
         let flag = |id: &'static str, long: &'static str| Arg::new(id).long(long).help_heading(HEADING);
-        let help = "Kubeconfig context of the cluster [default: this machine's cluster, or else the current context]";
+        let help = "Kubeconfig context [default: the current lab, this machine's cluster, or the current context]";
         command = command.arg(flag(CONTEXT, "context").value_name("NAME").help(help));
         // For `kubeconfig merge`, that flag names the file to change.
         if command.get_arguments().all(|arg| arg.get_long() != Some("kubeconfig")) {
@@ -204,6 +204,8 @@ pub fn run_elsewhere(root: fn() -> Command, matches: &ArgMatches, labs: Option<E
         // A broken kubeconfig must not keep anybody from this machine's own cluster.
         Err(_) if !has_flag && (can_run_here || matches!(way, Way::Node | Way::Registry)) => None,
         Err(_) if !has_flag && request.stays_here(&own, None) => None,
+        // The command then says that it needs root.
+        Err(_) if !has_flag && own.is_unreadable() && ctl::connection::uses_local_kubeconfig() => None,
         result => result?,
     };
     let can_run_here = can_run_here || request.stays_here(&own, selected.as_ref());
@@ -216,16 +218,27 @@ pub fn run_elsewhere(root: fn() -> Command, matches: &ArgMatches, labs: Option<E
         Some(_) => Context::Other,
     };
     let line = || Line::of(&root(), path, matches);
-    match (plan::choose(Facts { way, has_flag, can_run_here, is_for_images, context }), lab) {
+    let (uses_no_cluster, is_destructive) = (is_standalone && path != "backup restore", plan::is_destructive(path));
+    let data_dir = own.layout.as_ref().map_or(Path::new(DEFAULT_DIR), Layout::dir);
+    match (plan::choose(Facts { way, has_flag, can_run_here, uses_no_cluster, is_destructive, context }), lab) {
         (Target::Lab, Some((lab, enter))) => {
-            let data_dir = own.layout.as_ref().map_or(Path::new(DEFAULT_DIR), Layout::dir);
-            enter(lab, data_dir, &line().to_args()).map(Some)
+            let mut line = line();
+            if let Some(selected) = selected.as_ref().filter(|it| !it.server.is_empty()) {
+                line.default_server(&selected.server);
+            }
+            enter(lab, data_dir, &line.to_args()).map(Some)
+        }
+        (Target::Ambiguous, _) => {
+            let lab = shell_word(selected.as_ref().map_or("", |it| it.name.as_str()));
+            bail!(
+                "cannot run `cox {path}`: it could mean the lab of the current context, or this machine\n\
+                 hint: pass `--context {lab}` for the lab, or `--data-dir {}` for this machine",
+                shell_word(&data_dir.to_string_lossy())
+            )
         }
         (Target::Machine | Target::Lab, _) => {
-            let is_elsewhere = |it: &&SelectedContext| context == Context::Lab || !own.has_ca_of(it);
-            let uses_no_cluster = way == Way::Registry || (is_standalone && path != "backup restore");
-            let is_about_a_cluster = util::program::has_server() && !uses_no_cluster;
-            if let Some(other) = selected.as_ref().filter(|it| is_about_a_cluster && is_elsewhere(it)) {
+            let is_about_a_cluster = util::program::has_server() && way != Way::Registry && !uses_no_cluster;
+            if let Some(other) = selected.as_ref().filter(|it| is_about_a_cluster && !own.has_ca_of(it)) {
                 note(&elsewhere(&other.name, way, context));
             }
             Ok(None)

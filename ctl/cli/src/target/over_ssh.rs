@@ -12,6 +12,7 @@ use config::backup_target::Location;
 use ctl::connection::SelectedContext;
 use ctl_cluster::args::backup::{BackupFile, ListArgs, RestoreArgs, SaveArgs};
 use ctl_cluster::args::{KubeconfigCreateArgs, KubeconfigMergeArgs, MemberRemoveArgs};
+use ctl_cluster::kubeconfig::LAB_PREFIX;
 use setup::remote::{Call, Input, Restore, Server, ServerArgs, Servers};
 use util::file::{Durability, Replace, Staged, Temporary};
 use util::output::note;
@@ -63,7 +64,10 @@ pub fn run(line: Line, matches: &ArgMatches, context: Option<&SelectedContext>, 
             }
             servers.choose(None)?.run(&call(line)?, None)?
         }
-        "kubeconfig create" => create_kubeconfig(&servers, line, &KubeconfigCreateArgs::from_arg_matches(matches)?)?,
+        "kubeconfig create" => {
+            create_kubeconfig(&servers, line, context, &KubeconfigCreateArgs::from_arg_matches(matches)?)?
+        }
+        "kubeconfig print" => fetch_kubeconfig(&servers, line, context, None)?,
         "kubeconfig merge" => {
             let args = KubeconfigMergeArgs::from_arg_matches(matches)?;
             servers.merge_kubeconfig(args.kubeconfig.as_deref(), args.name.as_deref(), args.use_context)?;
@@ -92,6 +96,14 @@ fn open(args: &ServerArgs, context: Option<&SelectedContext>, is_named: bool) ->
     if let Some(path) = &args.cluster_file {
         return Servers::open(args, path, if is_named { ca_hashes } else { &[] });
     }
+    // A lab that started from a backup has the CA of the original, which the default file may list.
+    if let Some(lab) = context.filter(|it| it.name.starts_with(LAB_PREFIX)) {
+        bail!(
+            "it needs root, because the context {} is a lab\nhint: use sudo, and no flag for SSH. For another \
+             cluster, pass --context or --cluster-file",
+            lab.name
+        );
+    }
     let recorded = context.and_then(|it| it.cluster_file.as_deref());
     match recorded {
         Some(path) if path.exists() => Servers::open(args, path, ca_hashes),
@@ -101,7 +113,7 @@ fn open(args: &ServerArgs, context: Option<&SelectedContext>, is_named: bool) ->
         Some(path) => bail!("the context's cluster file {} is gone\nhint: pass --cluster-file", path.display()),
         None => bail!(
             "it needs root on a server, and {} has no cluster file\nhint: pass --cluster-file, or run `cox cluster \
-             import USER@SERVER` once. On a server, or for a lab, use sudo",
+             import USER@SERVER` once. On a server, use sudo",
             context.map_or_else(|| "this directory".to_owned(), |it| format!("the context {}", it.name))
         ),
     }
@@ -224,11 +236,34 @@ fn stage(path: &Path) -> io::Result<Staged> {
     Replace::private(Temporary::Random(".partial"), Durability::FileAndDirectory).stage(&std::path::absolute(path)?)
 }
 
-fn create_kubeconfig(servers: &Servers, mut line: Line, args: &KubeconfigCreateArgs) -> Result<u8> {
+/// Runs a command that prints a kubeconfig, with an address that works from this machine.
+fn fetch_kubeconfig(
+    servers: &Servers,
+    mut line: Line,
+    context: Option<&SelectedContext>,
+    output: Option<&mut dyn Write>,
+) -> Result<u8> {
+    let server = servers.choose(None)?;
+    if let Some(context) = context.filter(|it| servers.is_of_context() && it.server.starts_with("https://")) {
+        line.default_server(&context.server);
+    } else if line.lacks_server()
+        && let Some(url) = server.reachable_url()?
+    {
+        line.default_server(&url);
+    }
+    server.run(&call(line)?, output)
+}
+
+fn create_kubeconfig(
+    servers: &Servers,
+    mut line: Line,
+    context: Option<&SelectedContext>,
+    args: &KubeconfigCreateArgs,
+) -> Result<u8> {
     line.remove("output");
     line.remove("force");
     let Some(path) = args.output.as_deref().filter(|path| *path != Path::new("-")) else {
-        return servers.choose(None)?.run(&call(line)?, None);
+        return fetch_kubeconfig(servers, line, context, None);
     };
     let failed = || format!("cannot write {}", path.display());
     // Before the server issues a certificate.
@@ -237,8 +272,8 @@ fn create_kubeconfig(servers: &Servers, mut line: Line, args: &KubeconfigCreateA
         Ok(_) if !args.force => bail!("{}: it exists\nhint: pass --force to replace it", failed()),
         _ => {}
     }
-    let (staged, call) = (stage(path).with_context(failed)?, call(line)?);
-    let code = servers.choose(None)?.run(&call, Some(&mut staged.file()))?;
+    let staged = stage(path).with_context(failed)?;
+    let code = fetch_kubeconfig(servers, line, context, Some(&mut staged.file()))?;
     if code == 0 {
         let committed = if args.force { staged.commit() } else { staged.commit_new() };
         committed.with_context(failed)?;

@@ -36,6 +36,13 @@ pub fn way(path: &str) -> Option<Way> {
     WAYS.iter().find(|(_, paths)| paths.split(", ").any(|other| other == path)).map(|(way, _)| *way)
 }
 
+/// Whether the command removes or replaces what cannot be built or pulled again. `backup save` replaces a file.
+pub fn is_destructive(path: &str) -> bool {
+    const PATHS: &str = "access replace-admin, access revoke, backup restore, backup save, certificates rotate-ca, \
+        member rejoin, member remove, secrets rotate-key, token delete";
+    PATHS.split(", ").any(|other| other == path)
+}
+
 /// The selected context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Context {
@@ -82,8 +89,10 @@ pub struct Facts {
     pub has_flag: bool,
     /// This machine has a cluster that the user can read, or the command needs none.
     pub can_run_here: bool,
-    /// An image must go to the lab to which the next `kubectl run` goes.
-    pub is_for_images: bool,
+    /// It only reads a backup's files, so no cluster is meant.
+    pub uses_no_cluster: bool,
+    /// See [`is_destructive`].
+    pub is_destructive: bool,
     pub context: Context,
 }
 
@@ -95,12 +104,16 @@ pub enum Target {
     Ssh,
     /// The flags name a cluster that the command cannot reach.
     Unreachable,
+    /// A destructive command could mean the lab or this machine, so a flag must decide.
+    Ambiguous,
 }
 
-/// A flag decides, then this machine's own cluster, then the current context.
-pub fn choose(Facts { way, has_flag, can_run_here, is_for_images, context }: Facts) -> Target {
+/// A flag decides, then a lab that is the current context, then this machine's own cluster, then the current context.
+pub fn choose(Facts { way, has_flag, can_run_here, uses_no_cluster, is_destructive, context }: Facts) -> Target {
     match (way, context) {
-        (_, Context::Lab) if has_flag || is_for_images || !can_run_here => Target::Lab,
+        _ if !has_flag && uses_no_cluster => Target::Machine,
+        (_, Context::Lab) if !has_flag && can_run_here && is_destructive => Target::Ambiguous,
+        (_, Context::Lab) => Target::Lab,
         _ if !has_flag && (can_run_here || context == Context::None) => Target::Machine,
         (Way::Api, _) => Target::Api,
         (Way::Ssh | Way::Node, Context::OwnServer) | (Way::Registry, _) => Target::Machine,
@@ -138,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_decides_then_the_machines_own_cluster_then_the_context() {
+    fn a_flag_decides_then_a_lab_then_the_machines_own_cluster_then_the_context() {
         for (path, situation, context, expected) in [
             ("status", "", Context::None, Target::Machine),
             ("status", "", Context::Other, Target::Api),
@@ -146,7 +159,16 @@ mod tests {
             ("status", "own flag", Context::Other, Target::Api),
             ("status", "own flag", Context::OwnServer, Target::Api),
             ("status", "", Context::Lab, Target::Lab),
-            ("status", "own", Context::Lab, Target::Machine),
+            ("status", "own", Context::Lab, Target::Lab),
+            ("member list", "own", Context::Lab, Target::Lab),
+            ("member remove", "", Context::Lab, Target::Lab),
+            ("member remove", "own", Context::Lab, Target::Ambiguous),
+            ("member remove", "own flag", Context::Lab, Target::Lab),
+            ("member remove", "own", Context::Other, Target::Machine),
+            ("backup restore", "own", Context::Lab, Target::Ambiguous),
+            ("backup save", "own", Context::Lab, Target::Ambiguous),
+            ("backup verify", "own", Context::Lab, Target::Machine),
+            ("backup verify", "own flag", Context::Lab, Target::Lab),
             ("status", "own flag", Context::Lab, Target::Lab),
             ("build", "", Context::Other, Target::Api),
             ("build", "own", Context::Other, Target::Machine),
@@ -162,8 +184,9 @@ mod tests {
             ("image sign", "own", Context::Lab, Target::Lab),
         ] {
             let (has_flag, can_run_here) = (situation.contains("flag"), situation.contains("own"));
-            let is_for_images = path.starts_with("image") || path == "build";
-            let facts = Facts { way: way(path).unwrap(), has_flag, can_run_here, is_for_images, context };
+            let (uses_no_cluster, is_destructive) = (path == "backup verify", is_destructive(path));
+            let way = way(path).unwrap();
+            let facts = Facts { way, has_flag, can_run_here, uses_no_cluster, is_destructive, context };
             assert_eq!(choose(facts), expected, "{path}: {situation} {context:?}");
         }
     }

@@ -60,6 +60,11 @@ impl Servers {
         Ok(Self { login, path: path.to_owned(), file, specs, is_first_named, ca_hashes: ca_hashes.to_vec() })
     }
 
+    /// Whether every server that it connects to is checked to have the context's CA.
+    pub fn is_of_context(&self) -> bool {
+        !self.ca_hashes.is_empty()
+    }
+
     /// Fails if the host belongs to another cluster.
     fn connect(&self, spec: &HostSpec) -> Result<Host> {
         let ssh = Ssh::connect(&self.login, &spec.target)?;
@@ -112,6 +117,11 @@ pub struct Server(Host);
 impl Server {
     pub fn node_name(&self) -> &str {
         &self.0.facts.node_name
+    }
+
+    /// Tries the API's addresses, and returns the first URL that responds to this machine.
+    pub fn reachable_url(&self) -> Result<Option<String>> {
+        kubeconfig::reachable_url(&self.0)
     }
 
     /// Runs the command as root, prints its messages, and returns its exit code. Its standard output goes unchanged to

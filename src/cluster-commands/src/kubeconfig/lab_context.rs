@@ -79,9 +79,9 @@ pub fn add(lab: &Lab, file: Option<&Path>) -> Result<String> {
     Ok(match first_listed.map_or(file.is_none(), |listed| listed == *path) {
         // sudo removes the variable, which may name another cluster.
         true if user.is_some() && std::env::var_os("KUBECONFIG").is_none() => {
-            format!("kubectl and `cox build` now use the context {name} of {shown}. If you set KUBECONFIG, unset it.")
+            format!("kubectl and cox now use the context {name} of {shown}. If you set KUBECONFIG, unset it.")
         }
-        true => format!("kubectl and `cox build` now use the context {name} of {shown}."),
+        true => format!("kubectl and cox now use the context {name} of {shown}."),
         false => format!("To use the lab, run: export KUBECONFIG={shown}"),
     })
 }
