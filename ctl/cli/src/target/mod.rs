@@ -48,7 +48,7 @@ fn add_below(mut command: Command, parent: &str) -> Command {
     let way = plan::way(&path).filter(|way| *way != Way::Registry);
     if way.is_some() {
         let flag = |id: &'static str, long: &'static str| Arg::new(id).long(long).help_heading(HEADING);
-        let help = "Kubeconfig context [default: the current lab, this machine's cluster, or the current context]";
+        let help = "Kubeconfig context [default: this machine's cluster, or the current context]";
         command = command.arg(flag(CONTEXT, "context").value_name("NAME").help(help));
         // For `kubeconfig merge`, that flag names the file to change.
         if command.get_arguments().all(|arg| arg.get_long() != Some("kubeconfig")) {
@@ -157,6 +157,10 @@ impl Own {
         })
     }
 
+    fn is_running(&self) -> bool {
+        self.layout.as_ref().is_some_and(|layout| layout.running().is_some())
+    }
+
     /// Whether the full `cox` may have a cluster here that only root can see.
     fn is_unreadable(&self) -> bool {
         self.layout.as_ref().is_none_or(|layout| {
@@ -220,7 +224,9 @@ pub fn run_elsewhere(root: fn() -> Command, matches: &ArgMatches, labs: Option<E
     let line = || Line::of(&root(), path, matches);
     let (uses_no_cluster, is_destructive) = (is_standalone && path != "backup restore", plan::is_destructive(path));
     let data_dir = own.layout.as_ref().map_or(Path::new(DEFAULT_DIR), Layout::dir);
-    match (plan::choose(Facts { way, has_flag, can_run_here, uses_no_cluster, is_destructive, context }), lab) {
+    let is_running_here = can_run_here && !is_for_images && own.is_running();
+    let facts = Facts { way, has_flag, can_run_here, is_running_here, uses_no_cluster, is_destructive, context };
+    match (plan::choose(facts), lab) {
         (Target::Lab, Some((lab, enter))) => {
             let mut line = line();
             if let Some(selected) = selected.as_ref().filter(|it| !it.server.is_empty()) {
@@ -237,8 +243,10 @@ pub fn run_elsewhere(root: fn() -> Command, matches: &ArgMatches, labs: Option<E
             )
         }
         (Target::Machine | Target::Lab, _) => {
+            // A lab that started from a backup has this machine's CA.
+            let is_elsewhere = |it: &&SelectedContext| context == Context::Lab || !own.has_ca_of(it);
             let is_about_a_cluster = util::program::has_server() && way != Way::Registry && !uses_no_cluster;
-            if let Some(other) = selected.as_ref().filter(|it| is_about_a_cluster && !own.has_ca_of(it)) {
+            if let Some(other) = selected.as_ref().filter(|it| is_about_a_cluster && is_elsewhere(it)) {
                 note(&elsewhere(&other.name, way, context));
             }
             Ok(None)

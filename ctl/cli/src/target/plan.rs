@@ -89,6 +89,9 @@ pub struct Facts {
     pub has_flag: bool,
     /// This machine has a cluster that the user can read, or the command needs none.
     pub can_run_here: bool,
+    /// This machine's cluster runs, so scripts that monitor it or back it up must not follow a lab. Commands for images
+    /// do not count, because an image must go where the next `kubectl run` goes.
+    pub is_running_here: bool,
     /// It only reads a backup's files, so no cluster is meant.
     pub uses_no_cluster: bool,
     /// See [`is_destructive`].
@@ -104,14 +107,16 @@ pub enum Target {
     Ssh,
     /// The flags name a cluster that the command cannot reach.
     Unreachable,
-    /// A destructive command could mean the lab or this machine, so a flag must decide.
+    /// A destructive command could mean the lab or this machine's stopped cluster, so a flag must decide.
     Ambiguous,
 }
 
-/// A flag decides, then a lab that is the current context, then this machine's own cluster, then the current context.
-pub fn choose(Facts { way, has_flag, can_run_here, uses_no_cluster, is_destructive, context }: Facts) -> Target {
+/// A flag decides. Then come this machine's running cluster, a lab that is the current context, this machine's stopped
+/// cluster, and any other current context.
+pub fn choose(facts: Facts) -> Target {
+    let Facts { way, has_flag, can_run_here, is_running_here, uses_no_cluster, is_destructive, context } = facts;
     match (way, context) {
-        _ if !has_flag && uses_no_cluster => Target::Machine,
+        _ if !has_flag && (uses_no_cluster || is_running_here) => Target::Machine,
         (_, Context::Lab) if !has_flag && can_run_here && is_destructive => Target::Ambiguous,
         (_, Context::Lab) => Target::Lab,
         _ if !has_flag && (can_run_here || context == Context::None) => Target::Machine,
@@ -151,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_decides_then_a_lab_then_the_machines_own_cluster_then_the_context() {
+    fn a_lab_comes_after_a_flag_and_a_running_cluster_and_before_a_stopped_one() {
         for (path, situation, context, expected) in [
             ("status", "", Context::None, Target::Machine),
             ("status", "", Context::Other, Target::Api),
@@ -160,6 +165,9 @@ mod tests {
             ("status", "own flag", Context::OwnServer, Target::Api),
             ("status", "", Context::Lab, Target::Lab),
             ("status", "own", Context::Lab, Target::Lab),
+            ("status", "own running", Context::Lab, Target::Machine),
+            ("status", "own running flag", Context::Lab, Target::Lab),
+            ("backup save", "own running", Context::Lab, Target::Machine),
             ("member list", "own", Context::Lab, Target::Lab),
             ("member remove", "", Context::Lab, Target::Lab),
             ("member remove", "own", Context::Lab, Target::Ambiguous),
@@ -185,8 +193,9 @@ mod tests {
         ] {
             let (has_flag, can_run_here) = (situation.contains("flag"), situation.contains("own"));
             let (uses_no_cluster, is_destructive) = (path == "backup verify", is_destructive(path));
-            let way = way(path).unwrap();
-            let facts = Facts { way, has_flag, can_run_here, uses_no_cluster, is_destructive, context };
+            let (way, is_running_here) = (way(path).unwrap(), situation.contains("running"));
+            let facts =
+                Facts { way, has_flag, can_run_here, is_running_here, uses_no_cluster, is_destructive, context };
             assert_eq!(choose(facts), expected, "{path}: {situation} {context:?}");
         }
     }
