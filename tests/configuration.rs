@@ -109,11 +109,19 @@ fn settings_come_from_files_variables_and_flags_and_are_remembered() {
     assert_has(&host.run("status"), &[&host.data()]);
     assert_has(&host.fail("store recover --force-new-cluster --yes"), &[&host.data()]);
 
+    for (line, expected) in [("kubelet-arg: [maxpods=50]", "maxpods"), ("node-name: Web-1", "invalid node name")] {
+        host.write(CONFIG, &format!("{data_dir}{line}\n"));
+        for command in ["settings", "up --detach"] {
+            assert_has(&host.fail(command), &[expected, "is set in /etc/cox/config.yaml:2"]);
+        }
+        assert_has(&host.fail("install up --no-start"), &[expected]);
+    }
+
     let more = "node-label: [disk=ssd]\nkubelet-arg: max-pods=10\nload-balancer-range: 203.0.113.0/28\n";
     host.write(CONFIG, &format!("{data_dir}{more}"));
     let drop_in = "/etc/cox/config.yaml.d/a.yaml";
     host.write(drop_in, "node-label+: node-role.kubernetes.io/db=\nnode-taint: db=1:PreferNoSchedule\n");
-    let mut up = host.cox("up --detach --load-balancer-range 192.0.2.0/28");
+    let mut up = host.cox("up --detach=True --wait-for-cni=no --load-balancer-range 192.0.2.0/28");
     run(up.env("COX_KUBELET_ARG", "max-pods=20").env("COX_LOAD_BALANCER_RANGE", "198.51.100.0/28")).unwrap();
     let node: Value = serde_json::from_str(&host.run("get node m1 -o json")).unwrap();
     let labels = &node["metadata"]["labels"];
@@ -306,7 +314,9 @@ fn install_runs_a_service_and_uninstall_leaves_the_cluster() {
     server.run("install server --kubelet-arg max-pods=20");
     let settings = server.shell(&format!("cat {INSTALLED}"));
     assert_has(&settings, &["kubelet-arg: - max-pods=20 load-balancer-range: 192.0.2.0/28"]);
-    assert_has(&server.fail("install server --runtime-config nonsense/v9=maybe"), &["--runtime-config", "was undone"]);
+    let refused = server.fail("install server --runtime-config nonsense/v9=maybe");
+    assert!(refused.contains("--runtime-config") && !refused.contains("was undone"), "{refused}");
+    assert_has(&server.fail("install server --kubelet-arg system-reserved=cpu=9999"), &["kubelet", "was undone"]);
     assert_eq!(server.shell(&format!("cat {INSTALLED}")), settings);
     assert_has(&server.run("status"), &["node m1 Ready"]);
 

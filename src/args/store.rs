@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use config::args::boolean::Boolean;
 use config::args::schedules::ScheduleArgs;
 use config::args::time;
 use datadir::layout;
@@ -35,7 +36,7 @@ pub struct StoreArgs {
     pub snapshots: ScheduleArgs,
     /// Drop all other members and start a one-member cluster from this member's data. Remove the flag after that start
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
-        value_name = "BOOL", action = clap::ArgAction::Set)]
+        value_name = "BOOL", value_parser = Boolean, action = clap::ArgAction::Set)]
     pub force_new_cluster: bool,
     /// Amount to add to the revision after --force-new-cluster, so that no revision is reused. Earlier history is
     /// compacted
@@ -144,7 +145,7 @@ pub struct ClientArgs {
     pub trusted_ca_file: Option<PathBuf>,
     /// Authenticate clients by a certificate that --trusted-ca-file signed
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
-        value_name = "BOOL", action = clap::ArgAction::Set, help_heading = CLIENT)]
+        value_name = "BOOL", value_parser = Boolean, action = clap::ArgAction::Set, help_heading = CLIENT)]
     pub client_cert_auth: bool,
     /// Type of token issued after password authentication: `simple`, or
     /// `jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m`
@@ -241,7 +242,7 @@ pub struct MemberArgs {
     pub max_learners: usize,
     /// Reject membership changes that could cause a loss of quorum
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true,
-        value_name = "BOOL", action = clap::ArgAction::Set, help_heading = MEMBERS)]
+        value_name = "BOOL", value_parser = Boolean, action = clap::ArgAction::Set, help_heading = MEMBERS)]
     pub strict_reconfig_check: bool,
     /// Certificate for connections between members
     #[arg(long, value_name = "FILE", requires = "peer_key_file", help_heading = MEMBERS)]
@@ -254,7 +255,7 @@ pub struct MemberArgs {
     pub peer_trusted_ca_file: Option<PathBuf>,
     /// Require a client certificate from other members
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
-        value_name = "BOOL", action = clap::ArgAction::Set, help_heading = MEMBERS)]
+        value_name = "BOOL", value_parser = Boolean, action = clap::ArgAction::Set, help_heading = MEMBERS)]
     pub peer_client_cert_auth: bool,
     /// Common names allowed in member certificates, comma-separated [default: any]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = MEMBERS)]

@@ -23,7 +23,7 @@ use host::progress::Progress;
 use host::slot::Slot;
 use jiff::{SignedDuration, Timestamp};
 use join::bootstrap::Identity;
-use join::datastore::{self, Datastore, Embedded};
+use join::datastore::{Datastore, Embedded};
 use join::{network, server_network};
 use keys::certificates::{self, until};
 use kubelet::Shutdown;
@@ -133,7 +133,10 @@ async fn serve(args: &PartArgs, part: Part, own: OwnArgs<'_>, layout: &Layout) -
             config.settings.has_others = true;
         };
         let datastore = match ExternalEtcd::from_flags(&args.etcd)? {
-            None => Datastore::Embedded(datastore::require_embedded(layout).and_then(|()| Embedded::alone(layout))?),
+            None => {
+                startup::external_etcd::require_embedded(layout)?;
+                Datastore::Embedded(Embedded::alone(layout)?)
+            }
             Some(etcd) => Datastore::Unmanaged { kv: startup::external_etcd::connect(&etcd).await?, etcd },
         };
         let flags = NetworkArgs { ranges: args.part.ranges.clone(), listen: args.listen.clone() };

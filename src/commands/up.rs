@@ -18,7 +18,7 @@ use host::privileges::require_root;
 use host::progress::{Progress, say};
 use host::{block, daemon, netns};
 use install::reset;
-use join::datastore::{self, Datastore, Embedded};
+use join::datastore::{Datastore, Embedded};
 use join::member::Member;
 use join::{enlist, rejoin, server_network};
 use kubelet::Shutdown;
@@ -72,8 +72,8 @@ impl Role {
     ) -> Result<Datastore> {
         let timing = startup::embedded_store::timing(&args.store)?;
         let etcd = match self {
-            Self::Up => datastore::require_embedded(layout).map(|()| None)?,
-            Self::Server { .. } => datastore::select(layout, &args.etcd, &args.snapshots)?,
+            Self::Up => startup::external_etcd::require_embedded(layout).map(|()| None)?,
+            Self::Server { .. } => startup::external_etcd::select(layout, &args.etcd, &args.snapshots)?,
         };
         let control_plane = if *self == Self::Up { ControlPlane::Api } else { ControlPlane::of_server(etcd.as_ref()) };
         if let Some(warning) = ports::check(machine, control_plane)? {

@@ -46,6 +46,7 @@ pub struct Schedule {
 impl Schedule {
     /// Validates the flags. A key or credentials that are unusable now are only reported: the cluster must still start.
     pub fn new(args: &BackupScheduleArgs, layout: &Layout, node: &str, progress: &Progress) -> Result<Self> {
+        args.check()?;
         let destination = args.backup_to.clone().unwrap_or_else(|| crate::default_folder(layout));
         let mut settings = Scheduled {
             schedule: Some(args.backup_schedule.clone()).filter(|schedule| schedule != config::backup_target::OFF),
@@ -55,19 +56,7 @@ impl Schedule {
             repository: args.backup_repository.as_ref().map(Location::to_string),
             ..Scheduled::default()
         };
-        if args.backup_no_encrypt && settings.key_file.is_some() {
-            bail!("--backup-key-file and --backup-no-encrypt contradict each other");
-        }
-        if destination.is_s3() && settings.key_file.is_none() && !args.backup_no_encrypt {
-            bail!(
-                "--backup-to {destination} would upload the cluster's keys unencrypted\nhint: pass --backup-key-file \
-                 FILE, or --backup-no-encrypt to accept that"
-            );
-        }
         let repository = args.backup_repository.clone();
-        if repository.is_some() && (settings.key_file.is_none() || args.backup_volumes.is_empty()) {
-            bail!("--backup-repository needs --backup-key-file and --backup-volumes");
-        }
         let in_s3 = repository.iter().find(|it| it.is_s3() && !destination.is_s3()).unwrap_or(&destination);
         if !in_s3.is_s3() && !settings.s3.is_empty() {
             progress.reached("warning: the --backup-s3-* flags have no effect without --backup-to s3://...");

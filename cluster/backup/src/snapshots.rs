@@ -36,12 +36,7 @@ pub struct Schedule {
 impl Schedule {
     /// `None` when nothing is to be saved. `data_dir` is whose directory they are in unless told otherwise.
     pub fn new(args: &ScheduleArgs, data_dir: &Path, name: &str) -> Result<Option<Self>> {
-        let Some(cron) = &args.etcd_snapshot_schedule_cron else { return Ok(None) };
-        let cron = cron::Schedule::parse_flag(cron).context("--etcd-snapshot-schedule-cron")?;
-        cron.wait(Timestamp::now()).context("--etcd-snapshot-schedule-cron: the schedule matches no date")?;
-        if args.etcd_snapshot_retention == 0 {
-            bail!("--etcd-snapshot-retention must be at least 1");
-        }
+        let Some(cron) = args.cron()? else { return Ok(None) };
         if name.contains('/') {
             bail!("{name:?} cannot be used in snapshot file names: it contains a slash");
         }

@@ -32,6 +32,8 @@ pub struct Start {
     /// These two are the cluster's values, with this start's changes.
     pub api_address: Option<std::net::IpAddr>,
     pub load_balancer_range: Option<String>,
+    /// What the other fields were parsed from.
+    settings: Settings,
 }
 
 impl Start {
@@ -77,6 +79,7 @@ impl Start {
                     server,
                     api_address,
                     load_balancer_range,
+                    settings: resolved.settings,
                 });
             }
         };
@@ -90,7 +93,13 @@ impl Start {
             server,
             api_address,
             load_balancer_range,
+            settings: resolved.settings,
         })
+    }
+
+    /// Fails as the start would on its settings.
+    pub fn validate(&self) -> Result<()> {
+        startup::validate::settings(&Schema::of(self.mode), &self.settings, &self.layout)
     }
 
     /// The beginning of the command line that performs this start.

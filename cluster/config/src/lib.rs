@@ -19,6 +19,7 @@ pub mod ranges;
 pub mod record;
 pub mod registries;
 pub mod resolve;
+pub mod rules;
 pub mod schema;
 pub mod secrets;
 pub mod setting;

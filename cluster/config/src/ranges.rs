@@ -117,6 +117,15 @@ pub fn choose(flags: &RangeArgs, host: &[HostNetwork]) -> Result<Choice> {
     Ok(Choice { network: ClusterNetwork { listen_ipv6: true, ..network }, notices })
 }
 
+/// As [`choose`], for when the host's networks are not known. A default range may still move out of a given one's way.
+pub fn choose_without_host(flags: &RangeArgs) -> Result<ClusterNetwork> {
+    let network = with_flags(flags);
+    let has_default = flags.cluster_cidr.is_none() || flags.service_cidr.is_none();
+    let overlaps_services = |pods: IpNet| network.service_cidr.iter().any(|services| overlap(pods, services));
+    let may_move = has_default && network.cluster_cidr.iter().any(overlaps_services);
+    if may_move { Ok(network) } else { choose(flags, &[]).map(|choice| choice.network) }
+}
+
 fn each(network: &ClusterNetwork) -> Vec<(Kind, IpNet)> {
     Kind::ALL.into_iter().flat_map(|kind| kind.of(network).iter().map(move |range| (kind, range))).collect()
 }

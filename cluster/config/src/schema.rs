@@ -5,13 +5,14 @@
 
 use std::any::TypeId;
 use std::error::Error as _;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args as _, Command};
 
+use crate::args::boolean;
 use crate::args::modes::{AgentArgs, ServerArgs, UpArgs};
 use crate::mode::Mode;
 use crate::setting::{Setting, Settings, Source};
@@ -118,7 +119,7 @@ impl Mode {
 /// How many values a setting takes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Kind {
-    /// A flag without a value. Its setting is `true` or `false`.
+    /// A flag that needs no value. Its setting is `true` or `false`.
     Switch,
     Single,
     List,
@@ -136,6 +137,7 @@ pub struct Key {
     id: String,
     aliases: Vec<String>,
     is_path: bool,
+    is_boolean: bool,
 }
 
 impl Key {
@@ -156,6 +158,7 @@ impl Key {
             id: arg.get_id().to_string(),
             aliases: arg.get_all_aliases().into_iter().flatten().map(str::to_owned).collect(),
             is_path: names_path || arg.get_value_parser().type_id() == TypeId::of::<PathBuf>(),
+            is_boolean: arg.get_value_parser().type_id() == TypeId::of::<bool>(),
         })
     }
 
@@ -164,11 +167,16 @@ impl Key {
         std::iter::once(&self.name).chain(&self.aliases).map(String::as_str)
     }
 
-    /// Splits values as the flag does, and resolves relative paths in them against `base`.
+    /// Splits values as the flag does, and resolves relative paths in them against `base`. A boolean becomes `true`
+    /// or `false`, which is what servers compare and what earlier versions read.
     pub fn normalize(&self, values: &[String], base: &Path) -> Vec<String> {
         let split = values.iter().flat_map(|value| value.split(|c| Some(c) == self.delimiter));
         let trimmed = split.map(|value| if self.delimiter.is_some() { value.trim() } else { value });
-        trimmed.map(|value| self.absolute(value, base)).collect()
+        let normalized = |value: &str| match boolean::parse(value) {
+            Ok(value) if self.is_boolean => value.to_string(),
+            _ => self.absolute(value, base),
+        };
+        trimmed.map(normalized).collect()
     }
 
     fn absolute(&self, value: &str, base: &Path) -> String {
@@ -217,11 +225,31 @@ impl Schema {
         self.command.clone().try_get_matches_from(words)
     }
 
+    /// The switch and its value, if `word` is one such as `--audit=false`.
+    fn switch_with_value(&self, word: &OsStr) -> Option<(&Key, bool)> {
+        let (name, value) = word.to_str()?.strip_prefix("--")?.split_once('=')?;
+        Some((self.key(name).filter(|key| key.kind == Kind::Switch)?, boolean::parse(value).ok()?))
+    }
+
+    /// The command line as [`Schema::parse`] takes it: a switch has no value, and one that is off is left out.
+    pub fn without_switch_values(&self, words: &[OsString]) -> Vec<OsString> {
+        let plain = |word: &OsString| match self.switch_with_value(word) {
+            Some((key, is_on)) => is_on.then(|| OsString::from(format!("--{}", key.name))),
+            None => Some(word.clone()),
+        };
+        words.iter().filter_map(plain).collect()
+    }
+
     /// The settings on a command line. Required flags may be missing, because another source can supply them.
     pub fn flags(&self, words: &[OsString], working_dir: &Path) -> Result<Settings, clap::Error> {
-        let matches = match self.parse(words) {
+        let off: Vec<&Key> =
+            words.iter().filter_map(|word| self.switch_with_value(word)).filter(|it| !it.1).map(|it| it.0).collect();
+        // The parser sees those too, so that it refuses a switch that is both on and off.
+        let mut words = self.without_switch_values(words);
+        words.extend(off.iter().map(|key| OsString::from(format!("--{}", key.name))));
+        let matches = match self.parse(&words) {
             Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
-                self.command.clone().ignore_errors(true).try_get_matches_from(words)?
+                self.command.clone().ignore_errors(true).try_get_matches_from(&words)?
             }
             parsed => parsed?,
         };
@@ -231,7 +259,12 @@ impl Schema {
             let values: Vec<String> = raw.map(|value| value.to_string_lossy().into_owned()).collect();
             (key.name.clone(), Setting { values: key.normalize(&values, working_dir), source: Source::Flag })
         };
-        Ok(given.map(setting).collect())
+        let mut settings: Settings = given.map(setting).collect();
+        for key in off {
+            settings.insert(key.name.clone(), Setting { values: vec![false.to_string()], source: Source::Flag });
+        }
+        settings.retain(|name, setting| name != DETACH || setting.value() == Some("true"));
+        Ok(settings)
     }
 
     /// Checks one value with the flag's own parser. The error is the reason.
@@ -338,6 +371,31 @@ mod tests {
         for name in all_names() {
             assert!(!RESERVED.contains(&variable(&name).as_str()), "{name}");
         }
+    }
+
+    #[test]
+    fn every_switch_takes_yamls_booleans_from_every_source() {
+        let (schema, dir) = (Schema::of(Mode::Server), Path::new("/"));
+        let switches: Vec<&Key> = schema.keys.iter().filter(|key| key.is_boolean && key.name != DETACH).collect();
+        assert!(["audit", "move-pods"].iter().all(|name| switches.iter().any(|key| key.name == *name)));
+        for name in switches.iter().map(|key| &key.name) {
+            for (text, expected) in [("True", "true"), ("y", "true"), ("OFF", "false"), ("No", "false")] {
+                let entries = crate::yaml::parse(&format!("{name}: {text}")).unwrap();
+                let files = [crate::file::File { path: "/c".into(), entries }];
+                let variables = [(variable(name), text.to_owned())].into();
+                for settings in [
+                    schema.flags(&[format!("--{name}={text}").into()], dir).unwrap(),
+                    crate::file::settings(&schema, &files, &mut Vec::new()).unwrap(),
+                    crate::variables::settings(&schema, &variables, dir, &mut Vec::new()).unwrap(),
+                ] {
+                    assert_eq!(settings[name].values, [expected], "{name}: {text}");
+                }
+            }
+            assert!(schema.flags(&[format!("--{name}=maybe").into()], dir).is_err(), "{name}");
+        }
+        assert!(schema.flags(&["--audit".into(), "--audit=no".into()], dir).is_err());
+        let words = ["--audit=Yes", "--detach=no", "--move-pods=no"].map(OsString::from);
+        assert_eq!(schema.without_switch_values(&words), ["--audit", "--move-pods=no"]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use anyhow::{Result, bail};
 use util::redact::continuation;
 
+use crate::args::boolean;
 use crate::schema::{self, Key, Schema};
 use crate::setting::Source;
 
@@ -24,9 +25,8 @@ pub fn check(schema: &Schema, key: &Key, values: &[String], source: &Source) -> 
 
 /// The value of a switch as `true` or `false`.
 pub fn switch(key: &Key, text: &str) -> Result<String> {
-    match text.trim().to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" | "1" => Ok(true.to_string()),
-        "false" | "no" | "off" | "0" => Ok(false.to_string()),
-        _ => bail!("invalid value {:?} for {}: expected true or false", continuation(text, text), key.name),
+    match boolean::parse(text) {
+        Ok(value) => Ok(value.to_string()),
+        Err(reason) => bail!("invalid value {:?} for {}: {reason}", continuation(text, text), key.name),
     }
 }

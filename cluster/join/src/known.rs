@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
 use client::{Api, Informer, Servers, watch};
-use config::network::DEFAULT_HTTPS_PORT;
+pub use config::rules::authority;
 use datadir::layout::{Layout, write_or_keep};
 use http::uri::Authority;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -12,14 +12,6 @@ use kube::Client;
 use tokio_util::sync::CancellationToken;
 
 use crate::enlist::addresses;
-
-/// Where the server of a URL is: `HOST:PORT`.
-pub fn authority(server: &str) -> Result<Authority> {
-    let uri: http::Uri = server.parse().with_context(|| format!("{server:?} is not a valid URL"))?;
-    let host = uri.host().with_context(|| format!("{server:?} has no host"))?;
-    let text = format!("{host}:{}", uri.port_u16().unwrap_or(DEFAULT_HTTPS_PORT));
-    text.parse().with_context(|| format!("{text:?} is not a valid address"))
-}
 
 /// The server that was named, and those that were known when the node last ran.
 pub fn recall(layout: &Layout, server: &str) -> Result<Servers> {

@@ -21,7 +21,7 @@ use startup::network_plugin;
 use startup::ports::{self, ControlPlane};
 
 use crate::published::{self, Published};
-use crate::{credentials, datastore, reachable, server_network};
+use crate::{credentials, reachable, server_network};
 
 /// How long a joining machine waits for the settings.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -113,7 +113,7 @@ pub async fn for_server(
     if store::has_data(&layout.store())? || ExternalEtcd::saved(layout)?.is_some() {
         return Ok(None);
     }
-    let (flags, etcd) = (&args.network, datastore::select(layout, &args.etcd, &args.snapshots)?);
+    let (flags, etcd) = (&args.network, startup::external_etcd::select(layout, &args.etcd, &args.snapshots)?);
     let mut machine = server_network::machine(&args.node, &flags.listen).await?;
     if machine.listen.bind_address.is_loopback() {
         bail!("cannot join {server}: other servers cannot reach a loopback address\nhint: change --bind-address");

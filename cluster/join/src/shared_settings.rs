@@ -38,10 +38,7 @@ const ATTEMPTS: usize = 5;
 
 /// Checks the server's flags before its store is open, together with its copy of the cluster's settings.
 pub fn provisional(layout: &Layout, args: &UpArgs) -> Result<Applied> {
-    let settings = start::settings();
-    let predicted = Local::read(layout)?.map(|local| local.predict(&shared::own_values(&settings), ""));
-    let adopted = predicted.and_then(|cluster| Applied::new(args, &settings, shared::effective(&cluster)).ok());
-    adopted.map_or_else(|| Applied::new(args, &settings, shared::own_effective(&settings)), Ok)
+    Applied::predicted(layout, args, &start::settings())
 }
 
 /// A running server's view of the shared settings.

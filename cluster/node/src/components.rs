@@ -1,13 +1,12 @@
 //! This machine as a node: runtime core, kubelet, service proxy, cluster DNS.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use client::down_endpoints::DownEndpoints;
 use client::parts::{Clients, Parts};
-use config::args::common::parse_socket;
 use config::args::node::{CoreArgs, NodeArgs};
 use config::disable::Addon;
 use config::network::KUBELET_PORT;
@@ -24,6 +23,7 @@ use kubelet_cri::client::Remote;
 use kubelet_runtime::cri::Runtime;
 use kubelet_runtime::{Core, NetworkRole};
 use startup::machine::Machine;
+use startup::runtime_choice::{self, Endpoints};
 use tokio::sync::watch::Sender;
 use tokio_util::sync::CancellationToken;
 
@@ -109,29 +109,16 @@ pub fn check_kubelet(layout: &Layout, machine: &Machine) -> Result<()> {
 /// The runtime that the arguments or the kubelet's configuration name, or our own. What ran goes on, and is known
 /// again.
 pub async fn runtime(layout: &Layout, machine: &Machine, args: &NodeArgs) -> Result<Arc<dyn Runtime>> {
-    let (settings, patience) = (&machine.kubelet, machine.kubelet.runtime_patience());
-    let runtime = socket(args.endpoints.container_runtime_endpoint.as_deref(), settings.runtime_endpoint())?;
-    let images = socket(args.endpoints.image_service_endpoint.as_deref(), settings.image_endpoint())?;
-    match (runtime, images) {
-        (Some(_), _) if !args.core.registry_mirror.is_empty() || !args.core.runtime_handler.is_empty() => {
-            bail!(
-                "--registry-mirror and --runtime-handler apply only to the built-in runtime\nhint: set them in the \
-                 external runtime's own configuration"
-            )
-        }
-        (Some(runtime), images) => {
-            args.core.registries().check_for_external_runtime()?;
+    let patience = machine.kubelet.runtime_patience();
+    match runtime_choice::external(args, &machine.kubelet)? {
+        Some(Endpoints { runtime, images }) => {
             let remote = Remote::connect(&runtime, images.as_deref(), patience).await;
             let remote =
                 remote.with_context(|| format!("connect to the container runtime at {}", runtime.display()))?;
             write_or_keep(&layout.dir().join(OTHER_RUNTIME), runtime.as_os_str().as_encoded_bytes())?;
             Ok(remote)
         }
-        (None, Some(_)) => bail!(
-            "an image service endpoint needs a container runtime endpoint\nhint: also pass --container-runtime-endpoint"
-        ),
-        (None, None) => {
-            args.core.registries().check()?;
+        None => {
             let config = kubelet_runtime::Config {
                 patience,
                 mtu: machine.pod_network.mtu,
@@ -148,18 +135,6 @@ pub async fn runtime(layout: &Layout, machine: &Machine, args: &NodeArgs) -> Res
             }
             Ok(core)
         }
-    }
-}
-
-/// The socket that a flag names, or else the kubelet's configuration.
-fn socket(flag: Option<&Path>, configured: Option<&str>) -> Result<Option<PathBuf>> {
-    match (flag, configured) {
-        (Some(path), _) => Ok(Some(path.to_owned())),
-        (None, Some(url)) => match parse_socket(url) {
-            Ok(path) => Ok(Some(path)),
-            Err(why) => bail!("invalid endpoint {url:?} in the {KUBELET_CONFIGURATION}: {why}"),
-        },
-        (None, None) => Ok(None),
     }
 }
 

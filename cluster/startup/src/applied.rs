@@ -10,8 +10,9 @@ use config::disable::Addon;
 use config::mode::Mode;
 use config::schema::{self, Schema};
 use config::setting::Settings;
+use config::shared::local::Local;
 use config::shared::plan::Values;
-use config::shared::{DISABLE, is_cluster_addon, is_shared, own_effective};
+use config::shared::{self, DISABLE, is_cluster_addon, is_shared, own_effective};
 use datadir::layout::Layout;
 
 use crate::api_settings::ApiSettings;
@@ -37,9 +38,16 @@ impl Applied {
         Ok(Self { values, args, api })
     }
 
+    /// As [`Applied::new`], with the values that the server's copy of the cluster's settings predicts, or else its own.
+    pub fn predicted(layout: &Layout, args: &UpArgs, settings: &Settings) -> Result<Self> {
+        let predicted = Local::read(layout)?.map(|local| local.predict(&shared::own_values(settings), ""));
+        let adopted = predicted.and_then(|cluster| Self::new(args, settings, shared::effective(&cluster)).ok());
+        adopted.map_or_else(|| Self::new(args, settings, own_effective(settings)), Ok)
+    }
+
     /// Whether the cluster has `--pod-network cni`.
     pub fn has_network_plugin(&self) -> bool {
-        config::shared::has_network_plugin(&self.values)
+        shared::has_network_plugin(&self.values)
     }
 
     /// The built-in add-ons that do not run on this server.

@@ -12,6 +12,8 @@ pub mod machine;
 pub mod network_plugin;
 pub mod node_network;
 pub mod ports;
+pub mod runtime_choice;
 pub mod secrets;
 pub mod start;
+pub mod validate;
 pub mod wait;

@@ -203,15 +203,11 @@ pub fn machine(args: &NodeArgs) -> Result<Machine> {
         Some(name) => name.clone(),
         None => netif::host_name()?,
     };
-    let problems = api::names::dns1123_subdomain(&name);
-    if let Some(problem) = problems.first() {
-        bail!("invalid node name {name:?}: {problem}\nhint: set another with --node-name");
-    }
+    config::rules::check_node_name(&name)?;
     let ip = node_network::address(args)?;
     // The caller replaces these once it knows the cluster's.
     let (network, listen) = (ClusterNetwork::default(), Listen::default());
-    let kubelet =
-        kubelet::Settings::read(&args.kubelet_arg).with_context(|| format!("read the {KUBELET_CONFIGURATION}"))?;
+    let kubelet = kubelet_settings(args)?;
     let has_external_runtime =
         args.endpoints.container_runtime_endpoint.is_some() || kubelet.runtime_endpoint().is_some();
     let plugin = PluginSettings::new(args);
@@ -237,6 +233,11 @@ pub fn machine(args: &NodeArgs) -> Result<Machine> {
         history: HistoryArgs::default(),
         demand: demand::Ledger::default(),
     })
+}
+
+/// Parses `--kubelet-arg`, and reads the files that it names.
+pub fn kubelet_settings(args: &NodeArgs) -> Result<kubelet::Settings> {
+    kubelet::Settings::read(&args.kubelet_arg).with_context(|| format!("read the {KUBELET_CONFIGURATION}"))
 }
 
 /// Returns `args` with the directory's node name, if it has one.

@@ -59,18 +59,7 @@ fn is_usable(ip: &IpAddr) -> bool {
 
 /// The settings of the Pod network on the node with the address `ip`.
 pub fn settings(args: &NodeArgs, ip: IpAddr) -> Result<Settings> {
-    // The mode counts only if the cluster turns out to have no plugin.
-    let mut mode = args.pod_network.filter(|mode| *mode != Mode::Cni).unwrap_or_default();
-    if args.without_pod_network {
-        if mode != Mode::Auto || args.tunnel_external_ip {
-            bail!(
-                "--pod-network and --tunnel-external-ip cannot be combined with --without-pod-network\n\
-                 hint: remove one of them; `cox settings` shows remembered values"
-            );
-        }
-        // There is no tunnel of ours to leave room for.
-        mode = Mode::Direct;
-    }
+    let mode = config::rules::pod_network_mode(args)?;
     let mtu = args.core.pod_mtu.unwrap_or_else(|| derived_mtu(mode, ip));
     Ok(Settings { mode, mtu, external: args.tunnel_external_ip, ..Settings::default() })
 }

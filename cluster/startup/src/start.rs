@@ -44,7 +44,7 @@ static START: OnceLock<Start> = OnceLock::new();
 /// Set once the start has stopped waiting for a remembered `node-ip`.
 static IS_NODE_IP_FORGOTTEN: AtomicBool = AtomicBool::new(false);
 
-/// Completes the command line of `cox up`, `server` or `agent`. Returns any other unchanged.
+/// Completes and checks the command line of `cox up`, `server` or `agent`. Returns any other unchanged.
 ///
 /// If a token is on the command line or in the environment, the process is first executed again without it.
 pub fn complete(mut args: Vec<OsString>) -> Result<Vec<OsString>> {
@@ -73,13 +73,18 @@ pub fn complete(mut args: Vec<OsString>) -> Result<Vec<OsString>> {
         let values = settings.get(&key.name).map_or(&[][..], |setting| &setting.values);
         added.extend(key.arguments(values).into_iter().map(OsString::from));
     }
-    args.splice(2..2, added);
+    added.extend(schema.without_switch_values(&args.split_off(2)));
+    args.extend(added);
     let has_started = !record.unfinished && (record.command.is_some() || !record.last_start.is_empty());
     let (previous, node_ip_was_local) = (has_started.then_some(record.last_start), record.node_ip_was_local);
     let disabled_in_cluster = Local::read(&layout)?.map(|local| local.cluster.get(DISABLE).to_vec());
-    START.get_or_init(|| Start { mode, settings, previous, disabled_in_cluster, node_ip_was_local, is_resumed });
+    let start =
+        START.get_or_init(|| Start { mode, settings, previous, disabled_in_cluster, node_ip_was_local, is_resumed });
     if let Err(error) = schema.parse(&args[2..]) {
         bail!(schema::summary(&error));
+    }
+    if !is_resumed {
+        crate::validate::settings(&schema, &start.settings, &layout)?;
     }
     Ok(args)
 }

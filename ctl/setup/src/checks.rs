@@ -136,6 +136,9 @@ fn machine(Subject { host, step, program }: &Subject<'_>, servers: &[String], wa
     let mut values = step.settings.effective.clone();
     // The values go into a command line.
     values.retain(|_, values| !has_credentials(values));
+    if !values.contains_key("etcd-servers") {
+        values.retain(|name, _| !name.starts_with("etcd-") || name.starts_with("etcd-snapshot-"));
+    }
     let mut script = String::new();
     for name in values.keys().filter(|name| FILE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))) {
         let Some(path) = value(&values, name).filter(|path| path.starts_with('/')) else { continue };

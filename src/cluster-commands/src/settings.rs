@@ -1,11 +1,12 @@
-//! `cox settings`: shows the settings of the next start with their sources, and forgets remembered ones.
+//! `cox settings`: shows and checks the settings of the next start, and forgets remembered ones.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use config::load::Stored;
 use config::mode::Mode;
 use config::network::ClusterNetwork;
 use config::record::Record;
-use config::schema::{self, CONFIG, DATA_DIR, DETACH, Key, Schema};
+use config::resolve::{self, Resolved};
+use config::schema::{self, CONFIG, DATA_DIR, DETACH, Key, Schema, TOKEN, TOKEN_FILE};
 use config::setting::{Setting, Settings, Source};
 use config::shared::local::Local;
 use config::shared::plan::ClusterSettings;
@@ -14,6 +15,7 @@ use datadir::layout::{DEFAULT_DIR, Layout};
 use host::privileges::require_root;
 use host::progress::print;
 use install::service;
+use keys::token::JoinToken;
 use serde::Serialize;
 use serde_json::{Value, json};
 use startup::start;
@@ -70,10 +72,36 @@ fn show(args: &SettingsArgs) -> Result<()> {
         .filter_map(|key| adopted_row(&key.name, own, &adopted).or_else(|| row(key, own, record, &cluster, args.all)));
     let (rows, command, dir) = (rows.collect::<Vec<_>>(), schema.mode.name(), layout.dir().display().to_string());
     if args.format.is_json() {
-        return print(&format!("{:#}", json!({"command": command, "dataDir": dir, "settings": rows})));
+        print(&format!("{:#}", json!({"command": command, "dataDir": dir, "settings": rows})))?;
+    } else {
+        print(&format!("Settings for the next `cox {command}` in {dir}:\n"))?;
+        print(&table(&rows))?;
     }
-    print(&format!("Settings for the next `cox {command}` in {dir}:\n"))?;
-    print(&table(&rows))
+    // The list comes first, because it shows where a wrong value is from.
+    check(&schema, &stored, resolved.settings.clone()).map_err(|error| {
+        let message = client::error::message(&*error);
+        let notes = resolve::notes(&resolved.settings, &message);
+        let notes: String = notes.iter().map(|note| format!("\nnote: {note}")).collect();
+        anyhow!("the next `cox {command}` would fail: {message}{notes}")
+    })
+}
+
+/// Fails as the start would on these settings.
+fn check(schema: &Schema, stored: &Stored, settings: Settings) -> Result<()> {
+    let mut resolved = Resolved { settings, warnings: Vec::new() };
+    let token_file = resolved.settings.get(TOKEN_FILE).and_then(Setting::value);
+    // Reading a pipe would take the token away from the start.
+    if token_file.and_then(|path| std::fs::metadata(path).ok()).is_none_or(|file| file.is_file()) {
+        stored.read_token_file(&mut resolved.settings)?;
+    }
+    start::check_join(schema.mode, stored, &mut resolved)?;
+    start::check_disabled(schema.mode, &mut resolved);
+    resolved.warnings.iter().for_each(|warning| start::warn(warning));
+    let value = |name: &str| resolved.settings.get(name).and_then(Setting::value);
+    if let Some(token) = value(TOKEN).filter(|_| schema.mode == Mode::Agent || value("join").is_some()) {
+        JoinToken::parse(token)?;
+    }
+    startup::validate::settings(schema, &resolved.settings, &stored.layout)
 }
 
 #[derive(Serialize)]

@@ -44,6 +44,7 @@ pub async fn check(start: &Start, peers: &[std::net::IpAddr]) -> Vec<Finding> {
         }
     };
     let mut findings = system(&start.layout, &machine.kubelet, &start.node, Depth::Full);
+    findings.extend(start.validate().err().map(|error| Finding::refusal("settings", &error)));
     findings.extend(defaults::check());
     if start.mode != Mode::Agent && !machine.disabled.contains(&Addon::Apps) {
         findings.extend(plan::apps::judge(&defaults::for_apps()));

@@ -71,7 +71,7 @@ pub enum Gate {
 
 fn parse_gate(text: &str) -> Result<(Gate, bool), String> {
     let (name, value) = text.split_once('=').ok_or_else(|| format!("missing bool value for {text}"))?;
-    let value = value.trim().parse().map_err(|_| format!("invalid value of {name}={value}, expected true or false"))?;
+    let value = super::boolean::parse(value).map_err(|why| format!("invalid value of {name}={value}, {why}"))?;
     let gate = match name.trim() {
         "CBORServingAndStorage" => Gate::Cbor,
         "ExcludeAdmissionWebhookVirtualResources" => Gate::ExcludeReviews,

@@ -46,6 +46,7 @@ pub struct FileArgs {
     pub audit_log_maxsize: Option<u32>,
     /// Compress rotated audit logs with gzip [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(value_parser = super::boolean::Boolean)]
     pub audit_log_compress: Option<bool>,
     /// Format of the audit log [default: json]
     #[arg(long, value_name = "FORMAT")]
@@ -119,6 +120,7 @@ macro_rules! delivery_args {
             max_wait: Option<Duration>,
             #[arg(id = concat!($prefix, "batch-throttle-enable"), long = concat!($prefix, "batch-throttle-enable"))]
             #[arg(value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+            #[arg(value_parser = super::boolean::Boolean)]
             #[arg(help = concat!("Limit the rate of batches, in batch mode [default: ", $throttle, "]"))]
             throttle: Option<bool>,
             /// Average batches per second, if throttling is enabled [default: 10]
@@ -132,6 +134,7 @@ macro_rules! delivery_args {
             /// Remove the bodies of large events, and drop events that are still too large [default: false]
             #[arg(id = concat!($prefix, "truncate-enabled"), long = concat!($prefix, "truncate-enabled"))]
             #[arg(value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+            #[arg(value_parser = super::boolean::Boolean)]
             truncate: Option<bool>,
             /// Largest batch, if truncation is enabled [default: 10485760]
             #[arg(id = concat!($prefix, "truncate-max-batch-size"), long = concat!($prefix, "truncate-max-batch-size"))]

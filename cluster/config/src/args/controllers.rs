@@ -21,6 +21,7 @@ pub struct ControllerArgs {
     /// Replace a Deployment's Pods at once when their node is down, and spread them again when a node arrives [default:
     /// true, but false in a cluster that was created before this flag existed]
     #[arg(long, value_name = "BOOL")]
+    #[arg(value_parser = super::boolean::Boolean)]
     pub move_pods: Option<bool>,
     /// How long the files of a deleted local-path volume stay for `cox undo`, while the disk has room; 0 erases them at
     /// once [default: 24h, but 0 in a cluster that was created before this flag existed]

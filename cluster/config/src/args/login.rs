@@ -40,6 +40,7 @@ pub struct LoginArgs {
     pub authentication_config: Option<PathBuf>,
     /// Whether requests without credentials proceed as system:anonymous instead of getting 401 [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(value_parser = super::boolean::Boolean)]
     pub anonymous_auth: Option<bool>,
     /// Kubeconfig of a webhook that verifies bearer tokens
     #[arg(long, value_name = "FILE")]
@@ -72,6 +73,7 @@ pub struct LoginArgs {
     /// Whether a Pod's default token stays valid for a year instead of an hour, for programs that never read it again
     /// [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(value_parser = super::boolean::Boolean)]
     pub service_account_extend_token_expiration: Option<bool>,
     /// Oldest TLS version that the API server accepts: VersionTLS12 or VersionTLS13 [default: VersionTLS12]
     #[arg(long, value_name = "VERSION")]

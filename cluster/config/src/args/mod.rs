@@ -3,6 +3,7 @@
 pub mod aggregation;
 pub mod api_server;
 pub mod audit;
+pub mod boolean;
 pub mod common;
 pub mod controllers;
 pub mod fairness;

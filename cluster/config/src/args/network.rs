@@ -56,6 +56,7 @@ pub struct ListenArgs {
     /// Whether the API server, the Ingress and node ports accept IPv6 clients. The cluster keeps it, and each machine
     /// applies it at its next start [default: true for a new cluster]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", help_heading = LISTEN)]
+    #[arg(value_parser = super::boolean::Boolean)]
     pub listen_ipv6: Option<bool>,
     /// Additional DNS names or IP addresses for the API server's certificate, such as a load balancer's
     /// (comma-separated or repeatable)

@@ -3,6 +3,8 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
+use anyhow::{Context as _, bail};
+use api::cron::Schedule;
 use clap::Args;
 
 use crate::backup_target::{self, BucketLookup, Location, OFF, Options};
@@ -55,6 +57,26 @@ pub struct BackupScheduleArgs {
 }
 
 impl BackupScheduleArgs {
+    /// Fails if the flags do not fit each other.
+    pub fn check(&self) -> anyhow::Result<()> {
+        let has_key = self.backup_key_file.is_some();
+        if self.backup_no_encrypt && has_key {
+            bail!("--backup-key-file and --backup-no-encrypt contradict each other");
+        }
+        if let Some(destination) =
+            self.backup_to.as_ref().filter(|to| to.is_s3() && !has_key && !self.backup_no_encrypt)
+        {
+            bail!(
+                "--backup-to {destination} would upload the cluster's keys unencrypted\nhint: pass --backup-key-file \
+                 FILE, or --backup-no-encrypt to accept that"
+            );
+        }
+        if self.backup_repository.is_some() && (!has_key || self.backup_volumes.is_empty()) {
+            bail!("--backup-repository needs --backup-key-file and --backup-volumes");
+        }
+        Ok(())
+    }
+
     pub fn s3_options(&self) -> Options {
         // They are recorded, and used by commands with another working directory.
         let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
@@ -84,10 +106,10 @@ pub fn parse_claims(text: &str) -> Result<String, String> {
 
 fn parse_schedule(text: &str) -> Result<String, String> {
     // YAML reads an unquoted `off` as false.
-    if matches!(text, OFF | "false") {
+    if super::boolean::parse(text) == Ok(false) {
         return Ok(OFF.to_owned());
     }
-    let schedule = api::cron::Schedule::parse_flag(text);
+    let schedule = Schedule::parse_flag(text);
     let schedule = schedule.map_err(|error| format!("{error} (examples: `@every 6h`, `0 3 * * *`, `off`)"))?;
     schedule.next(jiff::Timestamp::now()).map(|_| text.to_owned()).ok_or_else(|| "it matches no date".to_owned())
 }
@@ -117,4 +139,17 @@ pub struct ScheduleArgs {
     /// Directory for scheduled snapshots [default: `saved` in the data directory]
     #[arg(long, value_name = "DIR", help_heading = SCHEDULE)]
     pub etcd_snapshot_dir: Option<PathBuf>,
+}
+
+impl ScheduleArgs {
+    /// The schedule, or `None` if no snapshots are saved. Fails if it would never save or keep one.
+    pub fn cron(&self) -> anyhow::Result<Option<Schedule>> {
+        let Some(cron) = &self.etcd_snapshot_schedule_cron else { return Ok(None) };
+        let cron = Schedule::parse_flag(cron).context("--etcd-snapshot-schedule-cron")?;
+        cron.wait(jiff::Timestamp::now()).context("--etcd-snapshot-schedule-cron: the schedule matches no date")?;
+        if self.etcd_snapshot_retention == 0 {
+            bail!("--etcd-snapshot-retention must be at least 1");
+        }
+        Ok(Some(cron))
+    }
 }

@@ -4,9 +4,6 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use anyhow::{Result, anyhow, bail};
-use clap::FromArgMatches as _;
-use config::args::settings::StartArgs;
-use config::args::store_timing::StoreTimingArgs;
 use config::file::{self, File};
 use config::load::{self, Stored};
 use config::mode::Mode;
@@ -135,13 +132,7 @@ fn check_as_service(schema: &Schema, stored: &Stored, given: &Settings, has_new_
         stored.read_token_file(&mut resolved.settings)?;
     }
     start::check_join(schema.mode, stored, &mut resolved)?;
-    let arguments = schema.keys.iter().filter_map(|key| Some(key.arguments(&resolved.settings.get(&key.name)?.values)));
-    let words: Vec<OsString> = arguments.flatten().map(OsString::from).collect();
-    let matches = schema.parse(&words).map_err(|error| anyhow!(schema::summary(&error)))?;
-    StartArgs::from_arg_matches(&matches)?.node_metadata(schema.mode)?;
-    if schema.mode != Mode::Agent {
-        StoreTimingArgs::from_arg_matches(&matches)?.timing()?;
-    }
+    startup::validate::settings(schema, &resolved.settings, &stored.layout)?;
     start::check_disabled(schema.mode, &mut resolved);
     resolved.warnings.iter().for_each(|warning| start::warn(warning));
     Ok(())

@@ -8,8 +8,6 @@ mod tests;
 use anyhow::{Context as _, Result, bail};
 use clap::FromArgMatches as _;
 use config::args::network::NetworkArgs;
-use config::args::settings::StartArgs;
-use config::args::store_timing::StoreTimingArgs;
 use config::mode::Mode;
 use config::network::ClusterNetwork;
 use config::ranges;
@@ -265,11 +263,10 @@ fn check_settings(hosts: &[Observed<'_>], step: &Step) -> Result<()> {
     }
     let values = &step.settings.effective;
     let matches = settings::parse(step.mode, values)?;
-    StartArgs::from_arg_matches(&matches)?.node_metadata(step.mode)?;
+    config::rules::check(step.mode, &matches)?;
     if step.mode == Mode::Agent {
         return Ok(());
     }
-    StoreTimingArgs::from_arg_matches(&matches)?.timing()?;
     let Some(server) = hosts.iter().find(|host| host.facts.role == Some(Role::Server)) else { return Ok(()) };
     if server.facts.etcd.is_some() != values.contains_key("etcd-servers") {
         bail!("etcd-servers must be set if the cluster was created on an external etcd, and only then");
