@@ -160,7 +160,7 @@ impl Planner<'_> {
         let is_known = outer.is_some() || layout.recorded.contains(&key);
         let listing = match source.is_in_repository {
             true => self.list(&source.path, is_known)?,
-            false => self.check_host_path(&source, is_written, is_known).map(|()| Listing::default())?,
+            false => self.check_host_path(&source, mount, is_written, is_known).map(|()| Listing::default())?,
         };
         if !listing.exists && !is_known && source.is_in_repository {
             check_missing(&source.path, mount)?;
@@ -222,13 +222,19 @@ impl Planner<'_> {
         if self.context.is_some() { "remove the mount if the image has this code, or else " } else { "" }
     }
 
-    fn check_host_path(&mut self, source: &Source, is_written: bool, is_known: bool) -> Result<(), String> {
+    fn check_host_path(
+        &mut self,
+        source: &Source,
+        mount: &Mount,
+        is_written: bool,
+        is_known: bool,
+    ) -> Result<(), String> {
         let path = source.path.as_str();
         source.refuse_system_path()?;
         if is_known {
             return Ok(());
         }
-        if !is_written || looks_like_file(path) {
+        if !is_written || looks_like_file(path) || mount.needs_source() {
             return Err(unavailable(path));
         }
         if self.options.repository.has_files_outside(path) {
@@ -350,7 +356,7 @@ impl Planner<'_> {
 
 /// Docker creates a directory for a source that is missing.
 fn check_missing(path: &str, mount: &Mount) -> Result<(), String> {
-    if mount.bind.create_host_path == Some(false) {
+    if mount.needs_source() {
         return Err(format!("{path} does not exist; create it, with a file such as .gitkeep if it is a directory"));
     }
     if looks_like_file(path) && looks_like_file(&mount.target) {

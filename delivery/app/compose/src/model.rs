@@ -40,6 +40,26 @@ impl Project {
         }
     }
 
+    /// Whether a mount has `bind` options without `create_host_path`. Compose 2 leaves out `false`, and later versions
+    /// leave out `true`.
+    pub fn omits_create_host_path(&self) -> bool {
+        let mounts = self.services.values().flat_map(|service| &service.volumes);
+        mounts.flat_map(|mount| &mount.bind).any(|bind| bind.create_host_path.is_none())
+    }
+
+    /// Sets `create_host_path` where [`Project::omits_create_host_path`] finds it missing.
+    pub fn fill_create_host_path(&mut self, value: bool) {
+        let mounts = self.services.values_mut().flat_map(|service| &mut service.volumes);
+        for bind in mounts.flat_map(|mount| &mut mount.bind) {
+            bind.create_host_path.get_or_insert(value);
+        }
+    }
+
+    /// The keys of its services, volumes and networks. Compose puts no variable's value into a key.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.services.keys().chain(self.volumes.keys()).chain(self.networks.keys()).map(String::as_str)
+    }
+
     /// The variables that secrets and configs take their content from.
     pub fn file_variables(&self) -> BTreeSet<&str> {
         self.secrets.values().chain(self.configs.values()).filter_map(|it| it.environment.as_deref()).collect()
@@ -245,9 +265,16 @@ pub(crate) struct Mount {
     pub source: Option<String>,
     pub target: String,
     pub read_only: bool,
-    pub bind: BindOptions,
+    pub bind: Option<BindOptions>,
     pub volume: VolumeOptions,
     pub tmpfs: TmpfsOptions,
+}
+
+impl Mount {
+    /// Whether Docker would fail if the source is missing, instead of creating a directory.
+    pub fn needs_source(&self) -> bool {
+        self.bind.as_ref().is_some_and(|bind| bind.create_host_path == Some(false))
+    }
 }
 
 #[derive(Default, Deserialize)]

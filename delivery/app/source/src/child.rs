@@ -104,6 +104,7 @@ fn work(request: Request, open: Open, step: &mut Step) -> Result<Release> {
     let pipe = Pipe { masks: masks.clone(), is_remote: matches!(source, Some(Source::Images(_))) };
     let mut job = Job::new(input, node, Box::new(pipe), cancel.clone());
     job.source.clone_from(&source);
+    job.masks.clone_from(&masks);
     let (sender, replies) = mpsc::channel(QUEUED_REPLIES);
     job.reader = Some(Box::new(Replies(Mutex::new(replies))));
     let (images_sender, images) = mpsc::channel(1);

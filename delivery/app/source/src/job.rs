@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::{Error, Result};
 use crate::lookup::Reader;
+use crate::masks::Masks;
 use crate::node::Node;
 use crate::protocol::Delegated;
 use crate::{Input, Source};
@@ -29,6 +30,11 @@ pub struct Job {
     pub(crate) delegated: Mutex<Option<mpsc::Receiver<Delegated>>>,
     /// The digests of the objects that a chart has looked up.
     pub looked_up: Mutex<BTreeSet<[u8; 32]>>,
+    /// Those that `log` applies.
+    pub(crate) masks: Masks,
+    /// The Compose to run instead of the machine's.
+    #[cfg(test)]
+    pub(crate) compose_program: Option<&'static str>,
     step: Mutex<Step>,
 }
 
@@ -36,7 +42,20 @@ impl Job {
     pub fn new(input: Input, node: Option<Box<dyn Node>>, log: Box<dyn Log>, cancel: CancellationToken) -> Self {
         let (delegated, looked_up) = (Mutex::default(), Mutex::default());
         let step = Mutex::new(Step::Fetch);
-        Self { input, source: None, node, cancel, log, reader: None, delegated, looked_up, step }
+        Self {
+            input,
+            source: None,
+            node,
+            cancel,
+            log,
+            reader: None,
+            delegated,
+            looked_up,
+            masks: Masks::default(),
+            #[cfg(test)]
+            compose_program: None,
+            step,
+        }
     }
 
     pub fn start(&self, step: Step) {

@@ -1,5 +1,7 @@
 //! Pure: keeps the values of an App's Secrets out of its log and its errors.
 
+use std::sync::{Arc, OnceLock};
+
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use util::redact::HIDDEN;
 
@@ -11,9 +13,14 @@ const MIN_VARIABLE: usize = 4;
 /// The entry of a Secret of the type `kubernetes.io/dockerconfigjson`.
 pub const DOCKER_CONFIG: &str = ".dockerconfigjson";
 
-/// Texts to hide, the longest first.
+/// Texts to hide.
 #[derive(Clone, Default)]
-pub struct Masks(Vec<String>);
+pub struct Masks {
+    /// The longest first.
+    texts: Vec<String>,
+    /// See [`Masks::keep_readable`]. Clones share them.
+    names: Arc<OnceLock<Vec<String>>>,
+}
 
 impl Masks {
     /// Passwords and tokens, which a server may echo.
@@ -26,7 +33,7 @@ impl Masks {
         let mut texts = credentials(secrets);
         for value in secrets.variables.values().chain(secrets.build.values()) {
             let value = String::from_utf8_lossy(value);
-            texts.extend(value.lines().map(str::trim).filter(|line| line.len() >= MIN_VARIABLE).map(str::to_owned));
+            texts.extend(value.lines().map(str::trim).filter(|line| is_worth_hiding(line)).map(str::to_owned));
         }
         Self::new(texts)
     }
@@ -38,7 +45,7 @@ impl Masks {
             for line in String::from_utf8_lossy(file).lines().filter(|line| !line.trim_start().starts_with('#')) {
                 let value = line.split_once(['=', ':']).map_or(line, |(_, value)| value);
                 let value = value.trim().trim_matches(['"', '\'']);
-                texts.extend((value.len() >= MIN_VARIABLE).then(|| value.to_owned()));
+                texts.extend(is_worth_hiding(value).then(|| value.to_owned()));
             }
         }
         Self::new(texts)
@@ -47,12 +54,47 @@ impl Masks {
     fn new(mut texts: Vec<String>) -> Self {
         texts.retain(|text| !text.is_empty());
         texts.sort_by_key(|text| std::cmp::Reverse(text.len()));
-        Self(texts)
+        Self { texts, names: Arc::default() }
+    }
+
+    /// Leaves these names whole from now on. They must be public, and not derived from a secret. Only the first call
+    /// counts.
+    ///
+    /// An env file often has values such as `DB_HOST=database`. Hiding one in a service's name would make the log
+    /// unreadable, and show the value to anyone who knows the name.
+    pub fn keep_readable<'a>(&self, names: impl Iterator<Item = &'a str>) {
+        self.names.get_or_init(|| names.map(str::to_owned).collect());
     }
 
     pub fn hide(&self, text: &str) -> String {
-        self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, HIDDEN))
+        self.texts.iter().fold(text.to_owned(), |text, secret| self.hide_one(&text, secret))
     }
+
+    fn hide_one(&self, text: &str, secret: &str) -> String {
+        let (mut hidden, mut copied) = (String::with_capacity(text.len()), 0);
+        for (start, _) in text.match_indices(secret).filter(|(start, _)| !self.is_in_name(text, *start, secret)) {
+            hidden.push_str(&text[copied..start]);
+            hidden.push_str(HIDDEN);
+            copied = start + secret.len();
+        }
+        hidden + &text[copied..]
+    }
+
+    /// Whether the secret at `start` is part of a public name. In `KEY=value` and `user:value@host` it is a value.
+    fn is_in_name(&self, text: &str, start: usize, secret: &str) -> bool {
+        let (before, after) = (&text[..start], &text[start + secret.len()..]);
+        if before.trim_end_matches(['"', '\'']).ends_with('=') || after.starts_with('@') {
+            return false;
+        }
+        self.names.get().into_iter().flatten().any(|name| {
+            let mut offsets = name.match_indices(secret).map(|(offset, _)| offset);
+            offsets.any(|offset| before.ends_with(&name[..offset]) && after.starts_with(&name[offset + secret.len()..]))
+        })
+    }
+}
+
+fn is_worth_hiding(value: &str) -> bool {
+    value.len() >= MIN_VARIABLE && !matches!(value, "true" | "false")
 }
 
 fn credentials(secrets: &Secrets) -> Vec<String> {
@@ -90,5 +132,20 @@ mod tests {
         };
         let text = "git-token chart-token me:pull-token bWU6cHVsbC10b2tlbg== second line, no git-token-2";
         assert_eq!(Masks::all(&secrets).hide(text), "*** *** me:*** *** ***, no ***");
+    }
+
+    #[test]
+    fn public_names_stay_readable_and_values_stay_hidden() {
+        let masks = Masks::of_settings([&b"A=immich\nB=postgres\nC=postgres-9f8a\nD=hunter2\nE=true"[..]]);
+        let log = masks.clone();
+        assert_eq!(log.hide("immich-server"), "***-server");
+        masks.keep_readable(["immich-server", "postgres"].into_iter());
+        for (text, expected) in [
+            ("immich-server: waits for postgres: true", "immich-server: waits for postgres: true"),
+            ("user immich, key postgres-9f8a, é hunter2", "user ***, key ***, é ***"),
+            ("B=postgres B=\"postgres\" db://me:postgres@postgres/", "B=*** B=\"***\" db://me:***@postgres/"),
+        ] {
+            assert_eq!(log.hide(text), expected);
+        }
     }
 }

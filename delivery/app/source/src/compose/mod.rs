@@ -124,7 +124,11 @@ impl Compose {
         problems.extend(reserved.into_iter().chain(missing));
         let parsed = output.map(|output| Project::parse(&output)).transpose();
         problems.extend(parsed.as_ref().err().cloned());
-        let Ok(Some(project)) = parsed else { return Err(failure(job, file, &problems)) };
+        let Ok(Some(mut project)) = parsed else { return Err(failure(job, file, &problems)) };
+        job.masks.keep_readable(project.names().chain([job.input.id.name.as_str()]));
+        if project.omits_create_host_path() {
+            project.fill_create_host_path(Box::pin(environment.omitted_create_host_path(job)).await?);
+        }
 
         let mut inputs = Inputs::default();
         if !settings.private.is_empty() {
@@ -134,7 +138,8 @@ impl Compose {
         }
         inputs.file_variables = environment.values(job, &project.file_variables()).await?;
         if checkout.workdir.exists() {
-            let mut unread = shell::problems(job, &environment, &settings, &project).await?;
+            let unset = Box::pin(normalize::unset_variables(job, tree, &choice, &environment, &settings)).await?;
+            let mut unread = shell::problems(job, &environment, &settings, &project, &unset).await?;
             unread.extend(settings.outside.iter().map(|path| checkout.workdir.outside_problem(job, &choice, path)));
             unread.retain(|problem| !problems.contains(problem));
             for problem in unread {

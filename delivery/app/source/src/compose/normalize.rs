@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use app_compose::Project;
 use sandbox_spec::{Command, Output};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -103,6 +104,15 @@ impl Environment {
         })
     }
 
+    /// The value of `create_host_path` that this Compose leaves out of its output. Its version does not tell, because
+    /// some builds report none.
+    pub async fn omitted_create_host_path(&self, job: &Job) -> Result<bool> {
+        // The short syntax means `true`.
+        let project = json!({"name": "a", "services": {"a": {"image": "a", "volumes": ["/a:/a"]}}});
+        let project = self.evaluate(job, &project).await?;
+        Ok(project["services"]["a"]["volumes"][0]["bind"]["create_host_path"].is_null())
+    }
+
     /// The values that these variables have for Compose.
     pub async fn values(&self, job: &Job, names: &BTreeSet<&str>) -> Result<BTreeMap<String, String>> {
         let names: Vec<&str> = names.iter().copied().filter(|name| !name.contains(['$', '='])).collect();
@@ -193,6 +203,21 @@ pub async fn run(
     Ok(Normalized { output: project, problems })
 }
 
+/// The variables that the project lists without a value, and that may have none. The normalized project lacks those of
+/// `build.args`, and with Compose 2.26 also those of `environment`.
+pub async fn unset_variables(
+    job: &Job,
+    tree: &Tree,
+    choice: &Choice,
+    environment: &Environment,
+    settings: &Settings,
+) -> Result<BTreeSet<String>> {
+    let output = run_once(job, tree, choice, environment, &settings.ignored, &["--no-normalize"]).await?;
+    // `run` has reported why it fails.
+    let Ok(project) = Project::parse(&output.stdout) else { return Ok(BTreeSet::new()) };
+    Ok(project.unset_variables().into_iter().map(str::to_owned).collect())
+}
+
 /// Compose sees `files` in addition to the checkout's. `flags` are for its subcommand.
 async fn run_once(
     job: &Job,
@@ -273,6 +298,13 @@ impl Changes {
 }
 
 fn find_program(job: &Job) -> Result<String> {
+    #[cfg(test)]
+    if let Some(program) = job.compose_program {
+        return Ok(sandbox_spec::find(program)
+            .ok_or_else(|| programs::missing(program, "machine"))?
+            .display()
+            .to_string());
+    }
     let own = job.node.is_none().then(|| distribution::keyring::docker_directory().join("cli-plugins"));
     let directories = own.into_iter().chain(PLUGIN_DIRECTORIES.iter().map(PathBuf::from));
     // A `docker-compose` in the PATH may be version 1, which prints no JSON.

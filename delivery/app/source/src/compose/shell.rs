@@ -11,14 +11,15 @@ use super::settings::Settings;
 use crate::error::Result;
 use crate::job::Job;
 
-/// A problem for each such variable.
+/// A problem for each such variable. `unset` are those that the project lists without a value.
 pub async fn problems(
     job: &Job,
     environment: &Environment,
     settings: &Settings,
     project: &Project,
+    unset: &BTreeSet<String>,
 ) -> Result<Vec<String>> {
-    let mut names: BTreeSet<&str> = settings.variables.iter().map(String::as_str).collect();
+    let mut names: BTreeSet<&str> = settings.variables.iter().chain(unset).map(String::as_str).collect();
     names.extend(project.unset_variables().into_iter().chain(project.file_variables()));
     names.extend(["COMPOSE_PROFILES", "COMPOSE_FILE", "COMPOSE_ENV_FILES"]);
     let exported = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());

@@ -10,6 +10,14 @@ use crate::directory;
 use crate::tree::fixture;
 
 const POD: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: a}";
+/// The current Compose, and Debian 13's.
+const PROGRAMS: [&str; 2] = ["docker-compose", "docker-compose2"];
+
+fn job_with(program: &'static str, spec: serde_json::Value) -> Job {
+    let mut job = job(spec);
+    job.compose_program = Some(program);
+    job
+}
 
 fn job(spec: serde_json::Value) -> Job {
     let mut job = Job::for_test(serde_json::from_value(spec).unwrap());
@@ -55,33 +63,37 @@ async fn what_cannot_be_deployed_gets_advice() {
 }
 
 #[tokio::test]
-#[ignore = "needs docker-compose"]
+#[ignore = "needs docker-compose, docker-compose2"]
 async fn variables_arrive_unchanged_and_win_over_the_repositorys() {
     const VALUE: &str = "a$b ${c} \"d\" 'e' \\n \\\\ #f\r\n/run/secrets $$ $(g) \\";
-    let mut job = job(serde_json::json!({"variables": {"HOST": "ours", "LD_PRELOAD": "/missing.so"}}));
-    job.input.secrets.variables.insert("VALUE".into(), VALUE.into());
-    let entry = |name: &str, value: &str| format!("\"{name}\":\"{}\"", BASE64_STANDARD.encode(value));
-    let mut files = vec![
-        ("compose.yaml", "services: {web: {build: ., env_file: .env}, tool: {image: a, profiles: [x], pid: host}}"),
-        ("compose.override.yaml", "services: {web: {environment: {A: '${VALUE}', B: '${URL}'}}}"),
-        ("Dockerfile", "FROM a\nVOLUME /data"),
-    ];
-    let (_directory, tree) = fixture(&files);
-    let text = preview(&job, &tree).await.unwrap();
-    for part in [entry("A", VALUE), entry("VALUE", VALUE), "\"image\":\"web\"".into(), "shop-web-data".into()] {
-        assert!(text.contains(&part), "{part}: {text}");
-    }
-    assert!(!tree.root.join(".env").exists());
+    for program in PROGRAMS {
+        let mut job =
+            job_with(program, serde_json::json!({"variables": {"HOST": "ours", "LD_PRELOAD": "/missing.so"}}));
+        job.input.secrets.variables.insert("VALUE".into(), VALUE.into());
+        let entry = |name: &str, value: &str| format!("\"{name}\":\"{}\"", BASE64_STANDARD.encode(value));
+        let mut files = vec![
+            ("compose.yaml", "services: {web: {build: ., env_file: .env}, tool: {image: a, profiles: [x], pid: host}}"),
+            ("compose.override.yaml", "services: {web: {environment: {A: '${VALUE}', B: '${URL}'}}}"),
+            ("Dockerfile", "FROM a\nVOLUME /data"),
+        ];
+        let (_directory, tree) = fixture(&files);
+        let text = preview(&job, &tree).await.unwrap();
+        for part in [entry("A", VALUE), entry("VALUE", VALUE), "\"image\":\"web\"".into(), "shop-web-data".into()] {
+            assert!(text.contains(&part), "{part}: {text}");
+        }
+        assert!(!tree.root.join(".env").exists());
 
-    files.push((".env", "HOST=theirs\nURL=http://${HOST}"));
-    let (_directory, tree) = fixture(&files);
-    let text = preview(&job, &tree).await.unwrap();
-    assert!(text.contains(&entry("B", "http://ours")) && text.contains(&entry("HOST", "ours")), "{text}");
-    for (name, expected) in [("COMPOSE_PROFILES", "tool: `pid` is not supported"), ("COMPOSE_FILE", "how Compose runs")]
-    {
-        job.input.spec.variables.insert(name.into(), "x".into());
-        let message = preview(&job, &tree).await.unwrap_err();
-        assert!(message.contains(expected), "{message}");
+        files.push((".env", "HOST=theirs\nURL=http://${HOST}"));
+        let (_directory, tree) = fixture(&files);
+        let text = preview(&job, &tree).await.unwrap();
+        assert!(text.contains(&entry("B", "http://ours")) && text.contains(&entry("HOST", "ours")), "{text}");
+        for (name, expected) in
+            [("COMPOSE_PROFILES", "tool: `pid` is not supported"), ("COMPOSE_FILE", "how Compose runs")]
+        {
+            job.input.spec.variables.insert(name.into(), "x".into());
+            let message = preview(&job, &tree).await.unwrap_err();
+            assert!(message.contains(expected), "{message}");
+        }
     }
 }
 
@@ -98,40 +110,45 @@ async fn preview_directory(job: &mut Job, files: &[(&str, &str)]) -> std::result
 }
 
 #[tokio::test]
-#[ignore = "needs docker-compose, git"]
+#[ignore = "needs docker-compose, docker-compose2, git"]
 async fn a_working_directorys_ignored_settings_are_read() {
-    let project = "services: {web: {image: a, command: ['--key=${COX_KEY}'], secrets: [file, variable], \
+    for program in PROGRAMS {
+        let project = "services: {web: {image: a, command: ['--key=${COX_KEY}'], secrets: [file, variable], \
                    env_file: [{path: private/a.env, required: false}, 'private/${COX_STAGE}.env']}}\n\
                    secrets: {file: {file: private/file}, variable: {environment: COX_KEY}}";
-    let files = [
-        ("compose.yaml", project),
-        (".gitignore", ".env\ncompose.override.yaml\nprivate/"),
-        (".env", "COX_KEY=swordfish\nCOX_STAGE=b"),
-        ("compose.override.yaml", "services: {web: {environment: {C: three}}}"),
-        ("private/a.env", "A=one"),
-        ("private/b.env", "B=two"),
-        ("private/file", "four"),
-    ];
-    let text = preview_directory(&mut job(serde_json::json!({})), &files).await.unwrap();
-    for (name, value) in [("A", "one"), ("B", "two"), ("C", "three"), ("file", "four"), ("variable", "swordfish")] {
-        assert!(text.contains(&format!("\"{name}\":\"{}\"", BASE64_STANDARD.encode(value))), "{name}: {text}");
+        let files = [
+            ("compose.yaml", project),
+            (".gitignore", ".env\ncompose.override.yaml\nprivate/"),
+            (".env", "COX_KEY=swordfish\nCOX_STAGE=b"),
+            ("compose.override.yaml", "services: {web: {environment: {C: three}}}"),
+            ("private/a.env", "A=one"),
+            ("private/b.env", "B=two"),
+            ("private/file", "four"),
+        ];
+        let text = preview_directory(&mut job_with(program, serde_json::json!({})), &files).await.unwrap();
+        for (name, value) in [("A", "one"), ("B", "two"), ("C", "three"), ("file", "four"), ("variable", "swordfish")] {
+            assert!(text.contains(&format!("\"{name}\":\"{}\"", BASE64_STANDARD.encode(value))), "{name}: {text}");
+        }
+        assert!(!text.contains("swordfish"), "{text}");
     }
-    assert!(!text.contains("swordfish"), "{text}");
 }
 
 #[tokio::test]
-#[ignore = "needs docker-compose, git"]
+#[ignore = "needs docker-compose, docker-compose2, git"]
 async fn all_that_is_missing_is_reported_at_once() {
-    let project = "services: {web: {image: 'a:${COX_TAG:?}', pid: host, env_file: [a.env, b.env], \
+    for program in PROGRAMS {
+        let project = "services: {web: {image: 'a:${COX_TAG:?}', pid: host, env_file: [a.env, b.env], \
                    environment: {A: '${COX_GIVEN:?}', B: '${COX_KEY:?}'}}}";
-    let mut given = job(serde_json::json!({"variables": {"COX_GIVEN": "1"}}));
-    let message = preview_directory(&mut given, &[("compose.yaml", project)]).await.unwrap_err();
-    for part in ["no value for COX_KEY, COX_TAG;", "no a.env; create it", "no b.env; create it", "`pid`"] {
-        assert!(message.contains(part), "{part}: {message}");
+        let mut given = job_with(program, serde_json::json!({"variables": {"COX_GIVEN": "1"}}));
+        let message = preview_directory(&mut given, &[("compose.yaml", project)]).await.unwrap_err();
+        for part in ["no value for COX_KEY, COX_TAG;", "no a.env; create it", "no b.env; create it", "`pid`"] {
+            assert!(message.contains(part), "{part}: {message}");
+        }
+        let files =
+            [("compose.yaml", "services: {a: {image: a, volumes: ['${COX_D}:/d']}}"), ("example.env", "COX_D=./d")];
+        let message = preview_directory(&mut job_with(program, serde_json::json!({})), &files).await.unwrap_err();
+        assert_eq!(message, "compose.yaml: there is no .env; create it from example.env");
     }
-    let files = [("compose.yaml", "services: {a: {image: a, volumes: ['${COX_D}:/d']}}"), ("example.env", "COX_D=./d")];
-    let message = preview_directory(&mut job(serde_json::json!({})), &files).await.unwrap_err();
-    assert_eq!(message, "compose.yaml: there is no .env; create it from example.env");
 }
 
 #[tokio::test]
@@ -153,19 +170,76 @@ async fn a_project_has_the_name_that_compose_gives_it() {
 }
 
 #[tokio::test]
-#[ignore = "needs docker-compose, git"]
+#[ignore = "needs docker-compose, docker-compose2, git"]
 async fn an_env_file_outside_the_directory_is_reported_with_the_other_problems() {
-    for env_file in ["../a.env", "{path: ../a.env, required: false}"] {
-        let project = format!("services:\n  web:\n    image: a\n    pid: host\n    env_file:\n    - {env_file}\n");
-        let (source, _) = fixture(&[("a.env", "A=1"), ("site/compose.yaml", project.as_str())]);
-        let (site, run) = (source.path().join("site"), tempfile::tempdir().unwrap());
-        let (mut job, checkout) = (job(serde_json::json!({})), run.path().join("files"));
-        std::fs::create_dir(&checkout).unwrap();
-        job.source = Some(Source::DirectoryPreview(site.clone()));
-        directory::copy(&job, &site, &checkout).await.unwrap();
-        let message = preview(&job, &Tree::scan(&checkout).unwrap()).await.unwrap_err();
-        for part in ["../a.env is outside", "with --path site --name ", "`pid`"] {
-            assert!(message.contains(part), "{part}: {message}");
+    for program in PROGRAMS {
+        for env_file in ["../a.env", "{path: ../a.env, required: false}"] {
+            let project = format!("services:\n  web:\n    image: a\n    pid: host\n    env_file:\n    - {env_file}\n");
+            let (source, _) = fixture(&[("a.env", "A=1"), ("site/compose.yaml", project.as_str())]);
+            let (site, run) = (source.path().join("site"), tempfile::tempdir().unwrap());
+            let (mut job, checkout) = (job_with(program, serde_json::json!({})), run.path().join("files"));
+            std::fs::create_dir(&checkout).unwrap();
+            job.source = Some(Source::DirectoryPreview(site.clone()));
+            directory::copy(&job, &site, &checkout).await.unwrap();
+            let message = preview(&job, &Tree::scan(&checkout).unwrap()).await.unwrap_err();
+            // Compose 2 cannot go on without a required env file.
+            let goes_on = program == PROGRAMS[0] || env_file.contains("required: false");
+            for part in
+                ["../a.env is outside", "with --path site --name "].into_iter().chain(goes_on.then_some("`pid`"))
+            {
+                assert!(message.contains(part), "{part}: {message}");
+            }
         }
     }
+}
+
+#[tokio::test]
+#[ignore = "needs docker-compose, docker-compose2"]
+async fn a_missing_bind_source_stops_the_run_if_docker_would_not_create_it() {
+    for program in PROGRAMS {
+        for (mount, expected) in [
+            ("./data:/data", "shop-bind-mounts"),
+            ("{type: bind, source: ./data, target: /data, bind: {create_host_path: true}}", "shop-bind-mounts"),
+            ("{type: bind, source: ./data, target: /data, bind: {create_host_path: false}}", "data does not exist"),
+            ("{type: bind, source: /srv/a, target: /data, bind: {create_host_path: false}}", "a path of the host"),
+        ] {
+            let project = format!("services:\n  web:\n    image: a\n    volumes:\n    - {mount}\n");
+            let (_directory, tree) = fixture(&[("compose.yaml", project.as_str())]);
+            let (Ok(text) | Err(text)) = preview(&job_with(program, serde_json::json!({})), &tree).await;
+            assert!(text.contains(expected), "{program} {mount}: {text}");
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs docker-compose, docker-compose2"]
+async fn variables_without_a_value_are_found() {
+    let project = "services: {web: {build: {context: ., args: [A]}, environment: [B]}}";
+    for program in PROGRAMS {
+        let ((_directory, tree), job) =
+            (fixture(&[("compose.yaml", project)]), job_with(program, serde_json::json!({})));
+        let (choice, environment) = (choose(&job, &tree).unwrap().unwrap(), Environment::default());
+        let unset = normalize::unset_variables(&job, &tree, &choice, &environment, &Settings::default()).await;
+        assert_eq!(Vec::from_iter(unset.unwrap()), ["A", "B"], "{program}");
+    }
+}
+
+/// These are the projects that the end-to-end tests compare with Docker, with the current Compose.
+#[tokio::test]
+#[ignore = "needs docker-compose, docker-compose2, git"]
+async fn both_versions_of_compose_give_the_same_objects() {
+    let cases = api::yaml::parse(include_bytes!("../../../../../tests/compose/cases.yaml")).unwrap().value.to_string();
+    let cases: BTreeMap<String, serde_json::Value> = serde_json::from_str(&cases).unwrap();
+    let mut converted = 0;
+    for (name, case) in &cases {
+        let files = case["files"].as_object().into_iter().flatten();
+        let files: Vec<(&str, &str)> = files.map(|(path, text)| (path.as_str(), text.as_str().unwrap())).collect();
+        let mut results = Vec::new();
+        for program in PROGRAMS {
+            results.push(preview_directory(&mut job_with(program, serde_json::json!({})), &files).await.ok());
+        }
+        assert_eq!(results[0], results[1], "{name}");
+        converted += usize::from(results[0].is_some());
+    }
+    assert!(converted >= 5, "only {converted} projects were converted");
 }
