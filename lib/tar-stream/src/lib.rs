@@ -120,8 +120,9 @@ impl<R: Read> Reader<R> {
         Reader { stream, remaining: 0, padding: 0, header_budget: 0, is_strict: false }
     }
 
-    /// Reads an archive that we wrote, in which other writers' habits mean damage. It refuses a stream that ends inside
-    /// a block and an owner outside 32 bits. It returns a global header as an entry, and trusts the size of any entry.
+    /// Reads an archive that we or a `tar` program wrote, in which other writers' habits mean damage. It refuses a
+    /// stream that ends inside a block or after an extension header, zeros in place of a long name or PAX record, and
+    /// an owner outside 32 bits. It returns a global header as an entry, and trusts the size of any entry.
     pub fn strict(stream: R) -> Reader<R> {
         Reader { is_strict: true, ..Reader::new(stream) }
     }
@@ -142,14 +143,18 @@ impl<R: Read> Reader<R> {
         let (mut long_path, mut long_link, mut pax) = (None, None, None);
         while let Some(header) = self.next_header()? {
             match header.entry_type() {
-                EntryType::GNULongName => long_path = long_name(&self.extension(&header)?),
-                EntryType::GNULongLink => long_link = long_name(&self.extension(&header)?),
+                EntryType::GNULongName => long_path = self.long_name(&header)?,
+                EntryType::GNULongLink => long_link = self.long_name(&header)?,
                 EntryType::XHeader => {
-                    pax = Some(Pax::parse(&self.extension(&header)?).ok_or_else(|| invalid("malformed PAX header"))?);
+                    let records = Pax::parse(&self.extension(&header)?, self.is_strict);
+                    pax = Some(records.ok_or_else(|| invalid("malformed PAX header"))?);
                 }
                 EntryType::XGlobalHeader if !self.is_strict => self.begin_extension(&header)?,
                 _ => return self.entry(header, long_path, long_link, pax.unwrap_or_default()).map(Some),
             }
+        }
+        if self.is_strict && (long_path.is_some() || long_link.is_some() || pax.is_some()) {
+            return Err(invalid("the archive ends inside an entry"));
         }
         Ok(None)
     }
@@ -214,6 +219,15 @@ impl<R: Read> Reader<R> {
         let mut bytes = Vec::new();
         self.read_to_end(&mut bytes)?;
         Ok(bytes)
+    }
+
+    fn long_name(&mut self, header: &Header) -> io::Result<Option<Vec<u8>>> {
+        let bytes = self.extension(header)?;
+        let name = until_zero(&bytes);
+        if self.is_strict && name.len() + 1 < bytes.len() {
+            return Err(invalid("malformed long name"));
+        }
+        Ok((!name.is_empty()).then(|| name.to_vec()))
     }
 
     fn entry(
@@ -400,10 +414,6 @@ fn numeric(field: &[u8]) -> io::Result<i64> {
         }
     };
     number.ok_or_else(|| invalid("malformed number in a header"))
-}
-
-fn long_name(bytes: &[u8]) -> Option<Vec<u8>> {
-    Some(until_zero(bytes).to_vec()).filter(|name| !name.is_empty())
 }
 
 fn until_zero(bytes: &[u8]) -> &[u8] {

@@ -11,10 +11,11 @@ use crate::decimal;
 pub struct Pax(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Pax {
-    /// Parses records of the form `LENGTH KEY=VALUE\n`. A value may contain any byte.
-    pub(crate) fn parse(mut bytes: &[u8]) -> Option<Pax> {
+    /// Parses records of the form `LENGTH KEY=VALUE\n`. A value may contain any byte. Zeros may follow the last
+    /// record, unless `is_strict` is set.
+    pub(crate) fn parse(mut bytes: &[u8], is_strict: bool) -> Option<Pax> {
         let mut records = Vec::new();
-        while bytes.first().is_some_and(|byte| *byte != 0) {
+        while bytes.first().is_some_and(|byte| is_strict || *byte != 0) {
             let space = bytes.iter().position(|byte| *byte == b' ')?;
             let length: usize = decimal(bytes.get(..space)?).ok()?;
             let record = bytes.get(space + 1..length)?.strip_suffix(b"\n")?;

@@ -87,6 +87,23 @@ fn only_a_strict_reader_refuses_a_partial_block_and_a_negative_owner() {
 }
 
 #[test]
+fn only_a_strict_reader_refuses_an_extension_header_that_is_zeroed_or_last() {
+    let file = member(EntryType::Regular, b"abc");
+    for (kind, content) in [
+        (EntryType::XHeader, &b"13 path=name\n"[..]),
+        (EntryType::GNULongName, &b"name\0"[..]),
+        (EntryType::GNULongLink, &b"name\0"[..]),
+    ] {
+        let (intact, zeroed) = (member(kind, content), member(kind, &vec![0; content.len()]));
+        assert_eq!(count(Reader::strict(&[&intact[..], &file[..]].concat()[..])), Ok(1));
+        for damaged in [[&zeroed[..], &file[..]].concat(), [&file[..], &intact[..]].concat()] {
+            assert_eq!(count(Reader::new(&damaged[..])), Ok(1));
+            assert!(count(Reader::strict(&damaged[..])).is_err(), "{kind:?}");
+        }
+    }
+}
+
+#[test]
 fn records_keep_every_byte() {
     let bytes = [pax(&[b"SCHILY.xattr.\xff=a\nb"]), member(EntryType::Regular, b"")].concat();
     let entry = Reader::new(&bytes[..]).next_entry().unwrap().unwrap();
