@@ -190,7 +190,7 @@ async fn download(session: &Session, args: &Args, pod: &(Option<String>, String)
 /// Puts what the archive has below `from` to `to`, and says how many entries that were; nothing that a container says
 /// can lead out of there.
 fn unpack(reader: std::io::PipeReader, from: &Path, to: &Path) -> Result<usize> {
-    let mut archive = tar_stream::Reader::new(reader);
+    let mut archive = tar_stream::Reader::strict(reader);
     let mut count = 0;
     while let Some(entry) = archive.next_entry().context("read the archive")? {
         let path = Path::new(std::ffi::OsStr::from_bytes(&entry.path));
@@ -246,6 +246,22 @@ mod tests {
             assert_eq!(made, Place { pod: expected, path: path.to_owned() });
         }
         assert!(place(":x").is_err() && place("a/b/c:x").is_err());
+    }
+
+    #[test]
+    fn a_download_that_ends_inside_a_block_fails() {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(3);
+        header.set_mode(0o600);
+        let mut archive = tar::Builder::new(Vec::new());
+        archive.append_data(&mut header, "x/a", &b"abc"[..]).unwrap();
+        let bytes = archive.into_inner().unwrap();
+        for (length, expected) in [(bytes.len(), Some(1)), (514, None), (600, None), (1100, None)] {
+            let (dir, (reader, mut writer)) = (tempfile::tempdir().unwrap(), std::io::pipe().unwrap());
+            writer.write_all(&bytes[..length]).unwrap();
+            drop(writer);
+            assert_eq!(unpack(reader, Path::new("x"), dir.path()).ok(), expected, "{length}");
+        }
     }
 
     #[test]
