@@ -472,6 +472,9 @@ PersistentVolume/v: {spec: {storageClassName: manual, accessModes: [ReadWriteOnc
 --- # claim-does-not-fit-volume?
 PersistentVolumeClaim/a: {metadata: {uid: new}, spec: {storageClassName: manual}}
 PersistentVolume/v: {spec: {storageClassName: manual«, claimRef: {namespace: here, name: a, uid: old}¦»}}
+--- # claim-does-not-fit-volume?
+PersistentVolumeClaim/a: {metadata: {uid: same}, spec: {storageClassName: manual, accessModes: [ReadWrite«Many¦Once»]}}
+PersistentVolume/v: {spec: {accessModes: [ReadWriteOnce], claimRef: {namespace: here, name: a, uid: same}}}
 --- # claim-ignores-volume?
 PersistentVolumeClaim/db-pvc: {spec: {«storageClassName: local-path, volumeName: pvc-1¦volumeName: db-pv»}}
 PersistentVolume/db-pv: {spec: {}}

@@ -91,8 +91,9 @@ fn mismatch(
         let fix = "to use its data again, remove spec.claimRef from the PersistentVolume";
         return Some(("is still reserved for an earlier claim of this name".to_owned(), fix.to_owned()));
     }
-    // The two are bound already, or name each other and bind without a comparison.
-    if is_reserved && (is_named || !holder.uid().is_empty()) {
+    // Two that name each other bind without a comparison. A claim from a file lacks the UID and `volumeName` that it
+    // has in the cluster, so the UID in the reservation shows that it is bound already.
+    if is_reserved && (is_named || (uid.is_empty() && !holder.uid().is_empty())) {
         return None;
     }
     let (wanted, offer) = (Terms::of_claim(claim), Terms::of_volume(volume));
