@@ -138,6 +138,15 @@ fn a_mistake_has_its_path_and_container() {
 }
 
 #[test]
+fn a_label_without_quotes_is_not_reported_as_a_wrong_selector() {
+    let found = mistakes_of(
+        "Deployment/web: {spec: {template: {metadata: {labels: {version: 1}}, spec: {containers: [{name: c}]}}}}\n\
+         Service/web: {spec: {selector: {version: 1}}}",
+    );
+    assert!(found.iter().all(|one| one.check != "selector-misses-pods"), "{found:?}");
+}
+
+#[test]
 fn a_huge_object_gives_a_bounded_result() {
     let env: Vec<String> = (0..5000).map(|n| format!("{{name: V{n}, value: 'é$(V{})é'}}", n + 1)).collect();
     assert_eq!(mistakes_of(&format!("container: {{env: [{}]}}", env.join(","))).len(), 100);

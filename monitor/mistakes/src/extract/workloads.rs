@@ -104,12 +104,22 @@ impl<'a> Workload<'a> {
     }
 
     pub fn is_behind(self, service: Service<'_>) -> bool {
-        map_selects(service.spec().selector().iter(), &self.labels.json().as_object())
+        map_selects(service.spec().selector().iter(), &ViewLabels(self.labels))
     }
 
     /// Whether a label selector selects its Pods. An absent or invalid one selects none.
     pub fn matches(self, selector: &Value) -> bool {
         selects(selector, self.labels.json())
+    }
+}
+
+/// Labels that are read as a selector's view reads its values. So `version: 1`, which lacks its quotes and is reported
+/// as invalid, still matches itself.
+struct ViewLabels<'a>(views::Map<'a, &'a str>);
+
+impl api::labels::Labels for ViewLabels<'_> {
+    fn get(&self, key: &str) -> Option<&str> {
+        self.0.get(key)
     }
 }
 
