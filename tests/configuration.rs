@@ -114,8 +114,10 @@ fn settings_come_from_files_variables_and_flags_and_are_remembered() {
         for command in ["settings", "up --detach"] {
             assert_has(&host.fail(command), &[expected, "is set in /etc/cox/config.yaml:2"]);
         }
-        assert_has(&host.fail("install up --no-start"), &[expected]);
+        assert_has(&host.fail("install up"), &[expected]);
     }
+    host.write(CONFIG, &format!("{data_dir}token: of-an-agent\nnode-name: web-1\n"));
+    assert_has(&host.run("settings"), &["web-1"]);
 
     let more = "node-label: [disk=ssd]\nkubelet-arg: max-pods=10\nload-balancer-range: 203.0.113.0/28\n";
     host.write(CONFIG, &format!("{data_dir}{more}"));
@@ -329,6 +331,9 @@ fn install_runs_a_service_and_uninstall_leaves_the_cluster() {
     std::fs::set_permissions(&token_file, std::fs::Permissions::from_mode(0o600)).unwrap();
     let install = format!("install agent --data-dir {} --server {SERVER}", agent.data());
     assert_has(&agent.fail(&format!("{install} --no-start --node-label {ROLE}=")), &["may not give itself"]);
+    agent.run(&format!("{install} --no-start --kubelet-arg config=/etc/later.yaml"));
+    assert_has(&agent.shell(&format!("cat {INSTALLED}")), &["/etc/later.yaml"]);
+    agent.run("uninstall");
     assert_has(&agent.fail(&install), &["no token", "was undone"]);
     assert_eq!((files(agent).as_str(), agent.shell("ls /run").contains("enabled")), ("", false));
     agent.run(&format!("{install} --token-file {}", token_file.display()));

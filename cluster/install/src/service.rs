@@ -35,7 +35,7 @@ pub fn install(mut args: InstallArgs) -> Result<()> {
     // clap passes on everything after the first of the command's flags.
     let starts = !args.no_start && !args.flags.iter().any(|word| word == NO_START);
     args.flags.retain(|word| word != NO_START);
-    let settings = settings::prepare(args.mode, &args.flags)?;
+    let settings = settings::prepare(args.mode, &args.flags, starts)?;
     let layout = &settings.layout;
     if starts && !is_booted() {
         bail!(

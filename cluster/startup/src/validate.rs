@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result, anyhow};
-use clap::FromArgMatches as _;
+use clap::{ArgMatches, FromArgMatches as _};
 use config::args::modes::{ServerArgs, UpArgs};
 use config::args::network::NetworkArgs;
 use config::args::node::NodeArgs;
@@ -21,8 +21,8 @@ use datadir::layout::Layout;
 use crate::applied::Applied;
 use crate::{external_etcd, machine, runtime_choice};
 
-/// Fails with the first error that a start with these settings would have. An agent's may lack `server`.
-pub fn settings(schema: &Schema, settings: &Settings, layout: &Layout) -> Result<()> {
+/// The part of [`settings`] that reads nothing of this machine. Returns the parsed settings.
+pub fn without_files(schema: &Schema, settings: &Settings) -> Result<ArgMatches> {
     let values = |name: &str| settings.get(name).map_or(&[][..], |setting| &setting.values);
     let keys = schema.keys.iter().filter(|key| !schema::is_secret(&key.name));
     let mut words: Vec<OsString> = keys.flat_map(|key| key.arguments(values(&key.name))).map(OsString::from).collect();
@@ -31,6 +31,12 @@ pub fn settings(schema: &Schema, settings: &Settings, layout: &Layout) -> Result
     }
     let matches = schema.parse(&words).map_err(|error| anyhow!(schema::summary(&error)))?;
     rules::check(schema.mode, &matches)?;
+    Ok(matches)
+}
+
+/// Fails with the first error that a start with these settings would have. An agent's may lack `server`.
+pub fn settings(schema: &Schema, settings: &Settings, layout: &Layout) -> Result<()> {
+    let matches = without_files(schema, settings)?;
     check_node(&NodeArgs::from_arg_matches(&matches)?, layout)?;
     let (args, joins) = match schema.mode {
         Mode::Agent => return Ok(()),

@@ -94,7 +94,10 @@ fn check(schema: &Schema, stored: &Stored, settings: Settings) -> Result<()> {
     if token_file.and_then(|path| std::fs::metadata(path).ok()).is_none_or(|file| file.is_file()) {
         stored.read_token_file(&mut resolved.settings)?;
     }
-    start::check_join(schema.mode, stored, &mut resolved)?;
+    // Before the first start, a token may be for `cox agent`, or for a `--join` that is yet to be typed.
+    if stored.record.mode().or_else(service::installed_mode).is_some() {
+        start::check_join(schema.mode, stored, &mut resolved)?;
+    }
     start::check_disabled(schema.mode, &mut resolved);
     resolved.warnings.iter().for_each(|warning| start::warn(warning));
     let value = |name: &str| resolved.settings.get(name).and_then(Setting::value);

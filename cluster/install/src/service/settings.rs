@@ -52,7 +52,7 @@ impl Prepared {
 }
 
 /// Merges the flags and variables into the settings of an earlier installation, and checks them as the service will.
-pub fn prepare(mode: Mode, words: &[OsString]) -> Result<Prepared> {
+pub fn prepare(mode: Mode, words: &[OsString], starts: bool) -> Result<Prepared> {
     let schema = Schema::of(mode);
     let mut flags = schema.flags(words, &load::working_dir()).map_err(|error| match k3s::explain(&error) {
         Some(message) => anyhow!(message),
@@ -102,14 +102,19 @@ pub fn prepare(mode: Mode, words: &[OsString]) -> Result<Prepared> {
     let entries = yaml::parse(&text).map_err(|error| anyhow!("cannot encode the settings: {}", error.reason))?;
     let is_before = |file: &File| file.path == stored.config_file || file.path.as_path() < Path::new(SETTINGS_FILE);
     stored.files.insert(stored.files.partition_point(is_before), File { path: SETTINGS_FILE.into(), entries });
-    check_as_service(&schema, &stored, &given, token.is_some())?;
+    let effective = check_as_service(&schema, &stored, &given, token.is_some())?;
+    match startup::validate::settings(&schema, &effective, &stored.layout) {
+        // A machine image may get the files that its settings name only at its first boot.
+        Err(error) if !starts => start::warn(&format!("the service cannot start yet: {error:#}")),
+        result => result?,
+    }
     let has_credentials = installed.values().any(|setting| has_credentials(&setting.values));
     given.retain(|name, setting| setting.source == Source::Flag && !JOIN_KEYS.contains(&name.as_str()));
     Ok(Prepared { layout: stored.layout, given: given.into_keys().collect(), text, has_credentials, token })
 }
 
 /// Resolves the settings as the service will, which has no flags and no variables.
-fn check_as_service(schema: &Schema, stored: &Stored, given: &Settings, has_new_token: bool) -> Result<()> {
+fn check_as_service(schema: &Schema, stored: &Stored, given: &Settings, has_new_token: bool) -> Result<Settings> {
     let sources = Sources {
         flags: &Settings::new(),
         variables: &Variables::new(),
@@ -132,10 +137,10 @@ fn check_as_service(schema: &Schema, stored: &Stored, given: &Settings, has_new_
         stored.read_token_file(&mut resolved.settings)?;
     }
     start::check_join(schema.mode, stored, &mut resolved)?;
-    startup::validate::settings(schema, &resolved.settings, &stored.layout)?;
+    startup::validate::without_files(schema, &resolved.settings)?;
     start::check_disabled(schema.mode, &mut resolved);
     resolved.warnings.iter().for_each(|warning| start::warn(warning));
-    Ok(())
+    Ok(resolved.settings)
 }
 
 /// Refuses to turn an installation that joins a cluster into one of `cox up`.
