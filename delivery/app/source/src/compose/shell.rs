@@ -11,7 +11,8 @@ use super::settings::Settings;
 use crate::error::Result;
 use crate::job::Job;
 
-/// A problem for each such variable. `unset` are those that the project lists without a value.
+/// A problem for each such variable. One that is only in `unset`, the variables that the project lists without a
+/// value, gets a warning instead: `build.args` often lists a shell's own, such as `USER` or `HTTP_PROXY`.
 pub async fn problems(
     job: &Job,
     environment: &Environment,
@@ -19,9 +20,12 @@ pub async fn problems(
     project: &Project,
     unset: &BTreeSet<String>,
 ) -> Result<Vec<String>> {
-    let mut names: BTreeSet<&str> = settings.variables.iter().chain(unset).map(String::as_str).collect();
+    let mut names: BTreeSet<&str> = settings.variables.iter().map(String::as_str).collect();
     names.extend(project.unset_variables().into_iter().chain(project.file_variables()));
     names.extend(["COMPOSE_PROFILES", "COMPOSE_FILE", "COMPOSE_ENV_FILES"]);
+    let mut only_unset: BTreeSet<&str> = unset.iter().map(String::as_str).collect();
+    only_unset.retain(|name| !names.contains(name) && !job.input.spec.build_args.contains_key(*name));
+    names.extend(only_unset.iter().copied());
     let exported = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     names.retain(|name| {
         let is_known = OWN_VARIABLES.contains(name) || *name == "COMPOSE_PROJECT_NAME";
@@ -36,5 +40,7 @@ pub async fn problems(
         };
         format!("your shell sets {name}, which only Docker would use; {way}, or unset it")
     };
-    Ok(names.into_iter().filter(|name| exported(name).as_ref() != of_file.get(*name)).map(problem).collect())
+    names.retain(|name| exported(name).as_ref() != of_file.get(*name));
+    names.intersection(&only_unset).for_each(|name| job.warn(&problem(name)));
+    Ok(names.difference(&only_unset).copied().map(problem).collect())
 }

@@ -224,6 +224,20 @@ async fn variables_without_a_value_are_found() {
     }
 }
 
+#[tokio::test]
+#[ignore = "needs docker-compose, docker-compose2, git"]
+async fn a_build_argument_that_the_shell_exports_does_not_stop_the_run() {
+    let is_plain = |name: &String| name.bytes().all(|byte| byte.is_ascii_uppercase());
+    let mut names = std::env::vars().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name).filter(is_plain);
+    let name = names.find(|name| !normalize::OWN_VARIABLES.contains(&name.as_str())).unwrap();
+    let project = format!("services:\n  web:\n    build:\n      context: .\n      args:\n      - {name}\n");
+    for program in PROGRAMS {
+        let files = [("compose.yaml", project.as_str()), ("Dockerfile", "FROM a")];
+        let result = preview_directory(&mut job_with(program, serde_json::json!({})), &files).await;
+        assert!(result.is_ok(), "{program}: {result:?}");
+    }
+}
+
 /// These are the projects that the end-to-end tests compare with Docker, with the current Compose.
 #[tokio::test]
 #[ignore = "needs docker-compose, docker-compose2, git"]
