@@ -5,11 +5,13 @@ use std::sync::{Arc, OnceLock};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use util::redact::HIDDEN;
 
-use crate::Secrets;
 use crate::input::entry;
+use crate::{SecretData, Secrets};
 
 /// Hiding a shorter variable, such as `1` or `yes`, would damage the log and show what the value is.
 const MIN_VARIABLE: usize = 4;
+/// What follows a word with one of these endings is a value, as in `DB_PASSWORD: postgres`.
+const VALUE_LABELS: [&str; 6] = ["password", "passwd", "_pass", "token", "_secret", "_key"];
 /// The entry of a Secret of the type `kubernetes.io/dockerconfigjson`.
 pub const DOCKER_CONFIG: &str = ".dockerconfigjson";
 
@@ -18,6 +20,8 @@ pub const DOCKER_CONFIG: &str = ".dockerconfigjson";
 pub struct Masks {
     /// The longest first.
     texts: Vec<String>,
+    /// Those of `texts` that are hidden in names too: credentials and build secrets.
+    strict: Vec<String>,
     /// See [`Masks::keep_readable`]. Clones share them.
     names: Arc<OnceLock<Vec<String>>>,
 }
@@ -30,12 +34,9 @@ impl Masks {
 
     /// The credentials, and each line of the secret variables and build secrets.
     pub fn all(secrets: &Secrets) -> Self {
-        let mut texts = credentials(secrets);
-        for value in secrets.variables.values().chain(secrets.build.values()) {
-            let value = String::from_utf8_lossy(value);
-            texts.extend(value.lines().map(str::trim).filter(|line| is_worth_hiding(line)).map(str::to_owned));
-        }
-        Self::new(texts)
+        let strict = [credentials(secrets), lines(&secrets.build)].concat();
+        let masks = Self::new([strict.clone(), lines(&secrets.variables)].concat());
+        Self { strict, ..masks }
     }
 
     /// What follows the name on each line of env files and Compose files.
@@ -54,7 +55,7 @@ impl Masks {
     fn new(mut texts: Vec<String>) -> Self {
         texts.retain(|text| !text.is_empty());
         texts.sort_by_key(|text| std::cmp::Reverse(text.len()));
-        Self { texts, names: Arc::default() }
+        Self { texts, ..Self::default() }
     }
 
     /// Leaves these names whole from now on. They must be public, and not derived from a secret. Only the first call
@@ -80,17 +81,40 @@ impl Masks {
         hidden + &text[copied..]
     }
 
-    /// Whether the secret at `start` is part of a public name. In `KEY=value` and `user:value@host` it is a value.
+    /// Whether the secret at `start` is part of a public name that stands as a word of its own.
     fn is_in_name(&self, text: &str, start: usize, secret: &str) -> bool {
         let (before, after) = (&text[..start], &text[start + secret.len()..]);
-        if before.trim_end_matches(['"', '\'']).ends_with('=') || after.starts_with('@') {
+        if self.strict.iter().any(|strict| strict == secret) || is_value(before, after) {
             return false;
         }
         self.names.get().into_iter().flatten().any(|name| {
             let mut offsets = name.match_indices(secret).map(|(offset, _)| offset);
-            offsets.any(|offset| before.ends_with(&name[..offset]) && after.starts_with(&name[offset + secret.len()..]))
+            offsets.any(|offset| {
+                before.strip_suffix(&name[..offset]).is_some_and(|rest| !rest.ends_with(char::is_alphanumeric))
+                    && after
+                        .strip_prefix(&name[offset + secret.len()..])
+                        .is_some_and(|rest| !rest.starts_with(char::is_alphanumeric))
+            })
         })
     }
+}
+
+/// Whether the text between these is a value, as in `KEY=value`, `user:value@host` and `--password value`.
+fn is_value(before: &str, after: &str) -> bool {
+    let label = before.trim_end_matches([' ', ':', '"', '\'']).as_bytes();
+    let has_ending =
+        |ending: &&str| label[label.len().saturating_sub(ending.len())..].eq_ignore_ascii_case(ending.as_bytes());
+    label.ends_with(b"=") || after.starts_with('@') || VALUE_LABELS.iter().any(has_ending)
+}
+
+/// The lines of the values that are worth hiding.
+fn lines(data: &SecretData) -> Vec<String> {
+    let mut texts = Vec::new();
+    for value in data.values() {
+        let value = String::from_utf8_lossy(value);
+        texts.extend(value.lines().map(str::trim).filter(|line| is_worth_hiding(line)).map(str::to_owned));
+    }
+    texts
 }
 
 fn is_worth_hiding(value: &str) -> bool {
@@ -117,7 +141,6 @@ fn credentials(secrets: &Secrets) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::SecretData;
 
     #[test]
     fn every_secret_is_hidden() {
@@ -144,8 +167,19 @@ mod tests {
             ("immich-server: waits for postgres: true", "immich-server: waits for postgres: true"),
             ("user immich, key postgres-9f8a, é hunter2", "user ***, key ***, é ***"),
             ("B=postgres B=\"postgres\" db://me:postgres@postgres/", "B=*** B=\"***\" db://me:***@postgres/"),
+            ("\"DB_PASSWORD\": \"postgres\", B = postgres", "\"DB_PASSWORD\": \"***\", B = ***"),
+            ("mysql -ppostgres --password postgres", "mysql -p*** --password ***"),
         ] {
             assert_eq!(log.hide(text), expected);
         }
+    }
+
+    #[test]
+    fn credentials_and_build_secrets_are_hidden_in_names_too() {
+        let data = |key: &str, value: &str| SecretData::from([(key.to_owned(), value.into())]);
+        let (source, build, variables) = (data("password", "gitea"), data("npm", "cache"), data("HOST", "database"));
+        let masks = Masks::all(&Secrets { source, build, variables, ..Secrets::default() });
+        masks.keep_readable(["gitea", "cache", "database"].into_iter());
+        assert_eq!(masks.hide("gitea cache database"), "*** *** database");
     }
 }
