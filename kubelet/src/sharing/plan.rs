@@ -71,7 +71,8 @@ pub fn peers(nodes: &[Node], spec: &Spec, own_name: &str) -> Vec<Peer> {
         let serves = status.declared_features.iter().flatten().any(|feature| feature == FEATURE);
         let mut names = status.images.iter().flatten().flat_map(|image| &image.names);
         let lists_tag = names.any(|names| names.contains(&spec.tag));
-        let rank = match (name == spec.node, client::nodes::is_ready(node)) {
+        let is_ready = client::nodes::is_ready(node);
+        let rank = match (name == spec.node, is_ready) {
             _ if name == own_name || !serves => return None,
             (true, true) => 0,
             (false, true) => 2 - u8::from(lists_tag),

@@ -224,7 +224,7 @@ pub fn run_elsewhere(root: fn() -> Command, matches: &ArgMatches, labs: Option<E
     let line = || Line::of(&root(), path, matches);
     let (uses_no_cluster, is_destructive) = (is_standalone && path != "backup restore", plan::is_destructive(path));
     let data_dir = own.layout.as_ref().map_or(Path::new(DEFAULT_DIR), Layout::dir);
-    let is_running_here = can_run_here && !is_for_images && own.is_running();
+    let is_running_here = context == Context::Lab && !is_for_images && own.is_running();
     let facts = Facts { way, has_flag, can_run_here, is_running_here, uses_no_cluster, is_destructive, context };
     match (plan::choose(facts), lab) {
         (Target::Lab, Some((lab, enter))) => {
