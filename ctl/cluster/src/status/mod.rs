@@ -1,4 +1,4 @@
-//! `cox status` through the API, with the user's rights. On a node, `src/cluster-commands` adds the machine's own state.
+//! `cox status` through the API, with the user's rights. On a node, `src/cluster-commands` adds the machine's state.
 
 pub mod api;
 pub mod backups;
