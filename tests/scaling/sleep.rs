@@ -91,6 +91,13 @@ pub fn a_failed_login_wakes_nothing(site: &Site) {
 pub fn a_connection_from_a_node_wakes_an_app(site: &Site) {
     site.deploy_asleep(&[App::new("direct")]).unwrap();
     let (network, service) = (site.machines.machine(1).network().unwrap(), site.service("direct").unwrap());
+    // One SYN, as from a client that has waited so long that its next is a minute away.
+    Request::page("direct").timeout(Duration::from_millis(200)).send(&network, service).map(drop).unwrap_err();
+    let awake =
+        site.kubectl.wait(&["deployment", "direct"], "the app to wake", |it| it["status"]["readyReplicas"] == 1);
+    std::thread::sleep(Duration::from_secs(8));
+    assert_unchanged(site, &awake.unwrap());
+
     Request::page("direct").send(&network, service).unwrap().pod().unwrap();
     site.wait_until_asleep("direct").unwrap();
 }

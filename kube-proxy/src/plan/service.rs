@@ -15,6 +15,9 @@ use crate::model::{Name, Port, Protocol, Service, Slice};
 
 /// How long a new connection to a Service that wakes on demand stays noted.
 const DEMAND_TIMEOUT_MS: u64 = 1000;
+/// How long a dropped SYN stays noted, unless a connection gets through first. Linux waits up to 64 s before its next
+/// SYN, and the app must not go back to sleep in between.
+const DROPPED_SYN_TIMEOUT_MS: u64 = 70_000;
 
 /// The part of the ruleset that the Service has for one IP version.
 pub fn plan(name: &Name, service: &Service, slices: &[&Slice], node: &Node, ip: Ip) -> Plan {
@@ -65,7 +68,8 @@ impl PortPlan<'_> {
     fn write(mut self, frontends: Frontends, serving: BTreeSet<SocketAddr>) {
         let Frontends { external, mut balanced, secondary, node_port, loopback, shared } = frontends;
         if self.is_waking() {
-            self.plan.chains.insert(self.names.wake(), vec![self.note_demand(), Rule::new().drop()]);
+            let rules = vec![self.note_demand(Some(DROPPED_SYN_TIMEOUT_MS)), Rule::new().drop()];
+            self.plan.chains.insert(self.names.wake(), rules);
         }
         self.internal();
         for addr in balanced.iter().copied().chain([self.cluster_ip]) {
@@ -107,12 +111,13 @@ impl PortPlan<'_> {
         self.wakes && !self.usable.any && self.port.protocol == Protocol::Tcp
     }
 
-    /// Notes a new connection. The key is constant, so that the set cannot grow.
-    fn note_demand(&self) -> Rule {
+    /// Notes a new connection, by default for the set's timeout. The key is constant, so that the set cannot grow, and
+    /// the last connection decides when the element expires.
+    fn note_demand(&self, timeout_ms: Option<u64>) -> Rule {
         let (mut rule, set) = (Rule::new(), demand_set(self.names.service));
         rule.exprs.extend([
             Expr::Immediate { dreg: Reg::FIRST, value: octets(self.cluster_ip) },
-            Expr::Dynset { set, op: DynsetOp::Update, sreg: Reg::FIRST, timeout_ms: None },
+            Expr::Dynset { set, op: DynsetOp::Update, sreg: Reg::FIRST, timeout_ms },
         ]);
         rule
     }
@@ -256,7 +261,7 @@ impl PortPlan<'_> {
                 Some(seconds) => self.sticky(&endpoints, seconds),
             };
             if self.wakes {
-                rules.insert(0, self.note_demand());
+                rules.insert(0, self.note_demand(None));
             }
             self.plan.chains.insert(chain, rules);
         }
