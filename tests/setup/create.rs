@@ -158,13 +158,15 @@ fn edit_settings(hosts: &Hosts) {
         edit("agent-settings: {kubelet-arg: [max-pods=42]}");
         assert_in_order(&succeeds(hosts, &apply), &["Plan:", "node3: restart", "kubelet-arg", "node3: Ready"]);
         assert_eq!(max_pods(), "42");
-        // The checks see only that this file exists.
         hosts.sh(3, "echo '[' >/srv/registries.yaml").unwrap();
         edit("agent-settings: {private-registry: /srv/registries.yaml}");
+        fails(hosts, &apply, &["/srv/registries.yaml", "nothing was changed"]);
+        // Only the start compares a reservation with the machine's capacity.
+        edit("agent-settings: {kubelet-arg: [system-reserved=cpu=9999]}");
         for before in ["true", "systemctl stop cox"] {
             hosts.sh(3, before).unwrap();
-            fails(hosts, &apply, &["/srv/registries.yaml", "previous settings again"]);
-            hosts.sh(3, "systemctl is-active cox; ! grep -r registries /etc/cox").unwrap();
+            fails(hosts, &apply, &["previous settings again"]);
+            hosts.sh(3, "systemctl is-active cox; ! grep -r system-reserved /etc/cox").unwrap();
         }
         assert_eq!(max_pods(), "42");
     });
