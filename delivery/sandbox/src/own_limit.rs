@@ -1,13 +1,17 @@
 //! Puts the calling process under a memory limit, for one that works on untrusted input itself.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use kubelet_runtime::cgroup::Layout;
+use kubelet_runtime::cgroup::{self, Layout};
 
 use crate::cgroup::Cgroup;
 use crate::limits::Limits;
+
+const THREAD_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// While it lives, the kernel kills this process if it and its children exceed the limit. Sandboxes and build steps
 /// have cgroups of their own, and do not count.
@@ -35,11 +39,25 @@ impl MemoryLimit {
 impl Drop for MemoryLimit {
     fn drop(&mut self) {
         let has_left = self.origin.as_ref().is_some_and(|origin| fs::write(origin.join("cgroup.procs"), "0").is_ok());
-        if !has_left {
+        let directory = self.cgroup.as_ref().and_then(Cgroup::memory_directory);
+        if !(has_left && directory.is_some_and(|directory| wait_for_own_threads(&directory))) {
             // Removing the cgroup would kill this process. A later run removes it as a leftover.
             std::mem::forget(self.cgroup.take());
         }
     }
+}
+
+/// Returns whether the cgroup has stopped listing this process. The kernel does not move a thread that is exiting, and
+/// lists its whole process until it is gone.
+fn wait_for_own_threads(directory: &Path) -> bool {
+    let (pid, deadline) = (nix::unistd::getpid().as_raw(), Instant::now() + THREAD_EXIT_TIMEOUT);
+    while cgroup::processes(directory).contains(&pid) {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    true
 }
 
 /// The path in the hierarchy with the memory controller, from the text of /proc/self/cgroup.
@@ -54,7 +72,22 @@ fn memory_cgroup(text: &str, is_unified: bool) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use nix::sched::{CloneFlags, unshare};
+
     use super::*;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn leaving_the_limit_while_a_thread_exits_does_not_kill_the_process() {
+        let before = fs::read_to_string("/proc/self/cgroup").unwrap();
+        for _ in 0..20 {
+            let limit = MemoryLimit::enter(1 << 30).unwrap();
+            // Removing its mount namespace makes a thread's exit last beyond the join.
+            std::thread::spawn(|| unshare(CloneFlags::CLONE_NEWNS).unwrap()).join().unwrap();
+            drop(limit);
+            assert_eq!(fs::read_to_string("/proc/self/cgroup").unwrap(), before);
+        }
+    }
 
     #[test]
     fn the_origin_is_in_the_hierarchy_that_limits_memory() {
