@@ -1,6 +1,6 @@
 //! Counts what a node holds: in its process, on its disk and in the kernel.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -75,10 +75,10 @@ impl<'a> Node<'a> {
         ]);
         counts.extend(self.live_heap()?.map(|heap| ("Async tasks", heap.tasks)));
 
-        let mut all_series = 0;
+        let mut all_labels = 0;
         for page in ["metrics", "metrics/cadvisor", "metrics/proxy"] {
             let path = format!("/api/v1/nodes/{}/proxy/{page}", machine.name);
-            all_series += series(&get_text(&self.machines.kubectl()?, &path)?);
+            all_labels += distinct_labels(&get_text(&self.machines.kubectl()?, &path)?);
         }
         if machine.data().join("kubeconfig").exists() {
             let page = get_text(&self.machines.kubectl_on(self.number)?, "/metrics")?;
@@ -86,9 +86,9 @@ impl<'a> Node<'a> {
             let keys = sum(&page, "etcd_debugging_mvcc_keys_total")?;
             counts.insert("Store keys without Events", keys.saturating_sub(events));
             counts.insert("Watches", sum(&page, "apiserver_longrunning_requests{")?);
-            all_series += series(&page);
+            all_labels += distinct_labels(&page);
         }
-        counts.insert("Metric series", all_series);
+        counts.insert("Metric label values", all_labels);
         Ok(counts)
     }
 
@@ -156,9 +156,12 @@ fn nft_entries(ruleset: &str) -> u64 {
     parts.filter(|part| !part.is_empty() && *part != "}").count() as u64
 }
 
-/// The series of a page of metrics. Those of status codes are left out, since a rare conflict can add one at any time.
-fn series(page: &str) -> u64 {
-    page.lines().filter(|line| !line.is_empty() && !line.starts_with('#') && !line.contains("code=\"")).count() as u64
+/// The distinct pairs of label and value on a page of metrics. A series that outlives its object keeps such a pair. The
+/// series themselves are no measure: a server adds some whenever it first sees a known verb with a known resource.
+fn distinct_labels(page: &str) -> u64 {
+    let series = page.lines().filter(|line| !line.starts_with('#'));
+    let lists = series.filter_map(|line| Some(line.split_once('{')?.1.rsplit_once("\"}")?.0));
+    lists.flat_map(|list| list.split("\",")).collect::<BTreeSet<_>>().len() as u64
 }
 
 /// The sum of the series that begin with `prefix`, of which there must be one.
@@ -181,8 +184,8 @@ mod tests {
 
     #[test]
     fn metrics_are_counted_and_summed() {
-        let page = "# TYPE open gauge\nopen{a=\"x y\"} 2\nopen{a=\"z\"} 3\nkeys 1e3\nrequests{code=\"409\"} 1\n";
-        assert_eq!(series(page), 3);
+        let page = "# TYPE open gauge\nopen{a=\"x y\"} 2\nopen{a=\"z\"} 3\nkeys 1e3\ngets{a=\"z\",b=\"z\"} 1\n";
+        assert_eq!(distinct_labels(page), 3);
         assert_eq!(["open{", "keys", "closed"].map(|prefix| sum(page, prefix).ok()), [Some(5), Some(1000), None]);
     }
 }
