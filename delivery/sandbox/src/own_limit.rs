@@ -78,15 +78,16 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn leaving_the_limit_while_a_thread_exits_does_not_kill_the_process() {
-        let before = fs::read_to_string("/proc/self/cgroup").unwrap();
+    fn leaving_the_limit_while_a_thread_exits_does_not_kill_the_process() -> Result<()> {
+        let before = fs::read_to_string("/proc/self/cgroup")?;
         for _ in 0..20 {
-            let limit = MemoryLimit::enter(1 << 30).unwrap();
+            let limit = MemoryLimit::enter(1 << 30)?;
             // Removing its mount namespace makes a thread's exit last beyond the join.
-            std::thread::spawn(|| unshare(CloneFlags::CLONE_NEWNS).unwrap()).join().unwrap();
+            assert_eq!(std::thread::spawn(|| unshare(CloneFlags::CLONE_NEWNS)).join().ok(), Some(Ok(())));
             drop(limit);
-            assert_eq!(fs::read_to_string("/proc/self/cgroup").unwrap(), before);
+            assert_eq!(fs::read_to_string("/proc/self/cgroup")?, before);
         }
+        Ok(())
     }
 
     #[test]
