@@ -1,13 +1,13 @@
-//! Links the binary without relocations or duplicate functions, and records the commit that it is built from.
+//! Links the binary without relocations, and records the commit that it is built from.
 //!
 //! A shim, one for each Pod, is this binary run again. A position-independent executable of this size would have
 //! about a megabyte of pointers to relocate, and each process would dirty its own copy of them.
+//!
+//! Identical functions are not merged (`--icf`). That makes the file 3% smaller, but moves code that runs often into
+//! crates that are otherwise unused, whose pages then add 5 MB to the idle memory.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
-
-/// Merges functions whose machine code is the same, as many instances of a generic function are.
-const FOLD_IDENTICAL_CODE: &str = "-Wl,--icf=all";
 
 /// The client's build script calls it too.
 pub fn main() {
@@ -15,28 +15,10 @@ pub fn main() {
     if std::env::var("CARGO_CFG_TARGET_OS").as_deref() == Ok("linux") {
         println!("cargo::rustc-link-arg-bins=-no-pie");
     }
-    if std::env::var("PROFILE").as_deref() == Ok("release") && linker_accepts(FOLD_IDENTICAL_CODE) == Some(true) {
-        println!("cargo::rustc-link-arg-bins={FOLD_IDENTICAL_CODE}");
-    }
     println!("cargo::rerun-if-env-changed=COX_COMMIT");
     let given = std::env::var("COX_COMMIT").ok().and_then(|text| text.split_whitespace().next().map(str::to_owned));
     let commit = given.or_else(commit_from_git).unwrap_or_else(|| "unknown".to_owned());
     println!("cargo::rustc-env=COX_BUILD_COMMIT={commit}");
-}
-
-/// Links an empty program with `argument`, the way Cargo will link the binary. Returns `None` if it cannot be tried.
-///
-/// The linker depends on the target and the toolchain: lld folds code, and GNU ld rejects the option.
-fn linker_accepts(argument: &str) -> Option<bool> {
-    let variable = |name: &str| std::env::var(name).ok();
-    let directory = PathBuf::from(variable("OUT_DIR")?);
-    let source = directory.join("linker_probe.rs");
-    std::fs::write(&source, "fn main() {}").ok()?;
-    let mut rustc = Command::new(variable("RUSTC")?);
-    rustc.arg(&source).arg("--out-dir").arg(&directory).args(["--target", &variable("TARGET")?]);
-    rustc.args(variable("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
-    rustc.args(variable("CARGO_ENCODED_RUSTFLAGS")?.split('\x1f').filter(|flag| !flag.is_empty()));
-    Some(rustc.arg(format!("-Clink-arg={argument}")).output().ok()?.status.success())
 }
 
 /// Returns the abbreviated commit of HEAD, and tells Cargo to rerun this script when HEAD moves.
