@@ -39,13 +39,14 @@ pub fn run(mut args: AgentArgs) -> Result<()> {
     let progress = Progress::start();
     super::container::enter(&args.dir, &args.node)?;
     require_root("agent")?;
+    // Before any file is synced, which on a busy disk takes longer than the socket holders wait.
+    handover::attach(&args.dir.data_dir);
     let token = args.token.as_deref().map(JoinToken::parse).transpose()?;
     let existed = args.dir.data_dir.exists();
     let layout = Layout::create(&args.dir.data_dir)?;
     backup::restore::require_none_pending(&layout)?;
     let lock = layout.lock()?;
     lock.write_pid()?;
-    handover::attach(layout.dir());
     authorities::Directory::new(layout.pki()).recover()?;
     let refuse = |lock: Lock, error: anyhow::Error| {
         drop(lock);

@@ -121,12 +121,13 @@ pub fn run(mut args: UpArgs, role: Role) -> Result<()> {
     let progress = Progress::start();
     super::container::enter(&args.dir, &args.node)?;
     require_root(role.command())?;
+    // Before any file is synced, which on a busy disk takes longer than the socket holders wait.
+    handover::attach(&args.dir.data_dir);
     let existed = args.dir.data_dir.exists();
     let layout = Layout::create(&args.dir.data_dir)?;
     restore::require_none_pending(&layout)?;
     let lock = layout.lock()?;
     lock.write_pid()?;
-    handover::attach(layout.dir());
     Directory::new(layout.pki()).recover()?;
     let role = role.or_rejoining(&layout)?;
     let bound = args.network.listen.single_address();

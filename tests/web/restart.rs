@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -9,7 +10,7 @@ use anyhow::{Context as _, Result};
 use serde_json::Value;
 use testkit::kubectl::PATIENCE as TIMEOUT;
 use testkit::load::{Connections, Load};
-use testkit::net::run;
+use testkit::net::{Network, run};
 use testkit::traffic::{
     Client, INTERVAL, REQUEST_TIMEOUT, SERVICE_IP, get, inside, look_up_tcp, look_up_udp, udp_socket,
 };
@@ -82,8 +83,8 @@ fn assert_nothing_is_lost(machines: &Machines, node: usize, pod: &File, restart:
         let started = wait_for("the load", TIMEOUT, || Ok((kept.requests() > 20).then_some(())));
         let result = started.and_then(|()| restart()).and_then(|_| wait_until_served());
         stop.store(true, Relaxed);
-        result.unwrap();
-        running.into_iter().filter_map(|client| client.join().unwrap()).collect()
+        let failed_restart = result.err().map(|error| format!("the restart: {error:#}"));
+        running.into_iter().filter_map(|client| client.join().unwrap()).chain(failed_restart).collect()
     });
     failures.extend(kept.end().unwrap().reasons.into_iter().take(1));
     // They show whether the Gateway's address has moved, which resets its connections.
@@ -156,4 +157,25 @@ fn a_restart_loses_no_request_and_lookups_leave_a_node_without_cox() {
     cox(2, "down --pods").unwrap();
     bind(2).expect("a stop with the Pods frees the ports at once");
     wait_for("the server's ports to be free", REQUEST_TIMEOUT / 2, || bind(1).map(Some)).unwrap();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_start_makes_the_socket_holders_wait_before_it_waits_for_the_disk() {
+    let network = Network::lonely().unwrap();
+    for start in [&["server"][..], &["agent", "--server", "https://172.31.99.1:6443"]] {
+        let data = tempfile::tempdir().unwrap();
+        let (holders, pid_file) = (data.path().join("run/handover"), data.path().join("cox.pid"));
+        std::fs::create_dir_all(&holders).unwrap();
+        // The pid file is the first that a start syncs. As a FIFO, it stops the start there, like a slow disk.
+        nix::unistd::mkfifo(&pid_file, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let mut cox = network.command(COX).args(start).arg("--data-dir").arg(data.path()).spawn().unwrap();
+        let open = || Ok(Some(File::options().write(true).custom_flags(nix::libc::O_NONBLOCK).open(&pid_file)?));
+        let stalled = wait_for("the start to reach its pid file", TIMEOUT, open);
+        let is_attached = File::open(&holders).unwrap().try_lock().is_err();
+        cox.kill().unwrap();
+        cox.wait().unwrap();
+        stalled.unwrap();
+        assert!(is_attached, "cox {}", start[0]);
+    }
 }
