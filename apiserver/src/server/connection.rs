@@ -84,12 +84,14 @@ pub async fn serve(
     let peer = Peer::Connection { certificates, standing: standing.clone(), address, credentials: stream.connection() };
     let shared = server.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
+        crate::proxy::note_client(&mut parts, address);
         // hyper omits the body of a response to HEAD only in HTTP/1. HTTP/2 clients treat one as a protocol error.
         let omits_body = parts.method == http::Method::HEAD && parts.version == http::Version::HTTP_2;
         entry::handle(shared.clone(), parts, ReqBody::new(body), peer.clone())
             .map_ok(move |response| if omits_body { response.map(|_| Body::empty()) } else { response })
     });
+    let (stream, service) = server::lenient::wrap(stream, is_http2, service);
     let io = TokioIo::new(stream);
     // Boxed, so that a connection has the state of its own protocol only.
     let mut connection: Pin<Box<dyn Connection>> = if is_http2 {

@@ -455,7 +455,10 @@ fn patches() -> Vec<Attack> {
             "a configuration of many keys",
             &format!("{TRAPS}/applied?fieldManager=me"),
             APPLY,
-            format!(r#"{{"apiVersion":"example.com/v1","kind":"Trap","spec":{{"keyed":[{keyed}]}}}}"#),
+            format!(
+                r#"{{"apiVersion":"example.com/v1","kind":"Trap","metadata":{{"name":"applied"}},
+                "spec":{{"keyed":[{keyed}]}}}}"#
+            ),
             201,
             "k19999",
         ),

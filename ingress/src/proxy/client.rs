@@ -11,13 +11,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf as _, Bytes};
+use server::lenient::{Filter, HashInPath, Input};
 use server::proxy::Io;
 use server::strangers::Standing;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-use super::lenient::Filter;
 use super::proxy_protocol::Proxied;
 use super::{Limits, Scheme, Shared};
 use crate::table::Backend;
@@ -192,47 +191,14 @@ impl Watchdog {
 pub(super) struct ClientIo {
     stream: Box<dyn Io>,
     client: Arc<Client>,
-    filter: Filter,
-    /// Filtered input that hyper has not read yet.
-    filtered: Bytes,
+    input: Input,
     is_shut_down: bool,
 }
 
 impl ClientIo {
     pub fn new(stream: Box<dyn Io>, client: Arc<Client>) -> Self {
-        Self { stream, filter: Filter::new(client.is_http2), client, filtered: Bytes::new(), is_shut_down: false }
-    }
-
-    /// Reads once, and filters the data in place as far as that is possible. Returns the number of bytes received.
-    fn poll_receive(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<usize>> {
-        let (client, start) = (&self.client, buffer.filled().len());
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
-        let mut count = buffer.filled().len() - start;
-        // TLS returns one record at a time. After an error, the next read reports it or the end of the stream.
-        while count >= 4096 && buffer.remaining() > 0 {
-            let before = buffer.remaining();
-            let is_ready = matches!(Pin::new(&mut self.stream).poll_read(cx, buffer), Poll::Ready(Ok(())));
-            count = if is_ready { before - buffer.remaining() } else { 0 };
-        }
-        let (data, mut output) = (&buffer.filled()[start..], Vec::new());
-        match &mut self.filter {
-            Filter::Http1(filter) if !data.is_empty() && client.active.load(Relaxed) == 0 => {
-                client.in_head.store(true, Relaxed);
-                filter.set_idle(client.requests.load(Relaxed));
-            }
-            Filter::Http1(_) => {}
-            Filter::Http2(filter) => filter.allows_short_uploads = client.has_refused_upload.load(Relaxed),
-        }
-        let (received, unchanged) = (data.len(), self.filter.apply(data, &mut output));
-        buffer.set_filled(start + *unchanged.as_ref().unwrap_or(&0));
-        unchanged?;
-        if let Filter::Http1(filter) = &self.filter {
-            client.checked_heads.store(filter.checked_heads(), Relaxed);
-        }
-        if !output.is_empty() {
-            self.filtered = output.into();
-        }
-        Poll::Ready(Ok(received))
+        let input = Input::new(Filter::new(client.is_http2, HashInPath::EndsTarget));
+        Self { stream, client, input, is_shut_down: false }
     }
 
     fn note_write<T>(&self, poll: Poll<T>) -> Poll<T> {
@@ -245,20 +211,39 @@ impl ClientIo {
     }
 }
 
+/// Reads what has arrived. Returns whether that is anything.
+fn poll_receive(stream: &mut Box<dyn Io>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<bool>> {
+    let start = buffer.filled().len();
+    ready!(Pin::new(&mut *stream).poll_read(cx, buffer))?;
+    let mut count = buffer.filled().len() - start;
+    // TLS returns one record at a time. After an error, the next read reports it or the end of the stream.
+    while count >= 4096 && buffer.remaining() > 0 {
+        let before = buffer.remaining();
+        let is_ready = matches!(Pin::new(&mut *stream).poll_read(cx, buffer), Poll::Ready(Ok(())));
+        count = if is_ready { before - buffer.remaining() } else { 0 };
+    }
+    Poll::Ready(Ok(buffer.filled().len() > start))
+}
+
 impl AsyncRead for ClientIo {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (this, room) = (self.get_mut(), buffer.remaining());
-        // The filter may hold back all that was received, and an empty read would mean the end of the stream.
-        while this.filtered.is_empty() && buffer.remaining() == room && ready!(this.poll_receive(cx, buffer))? > 0 {}
-        if !this.filtered.is_empty() {
-            let count = this.filtered.len().min(buffer.remaining());
-            buffer.put_slice(&this.filtered[..count]);
-            this.filtered.advance(count);
-            if this.filtered.is_empty() {
-                this.filtered = Bytes::new();
+        let Self { stream, client, input, .. } = self.get_mut();
+        let poll = input.poll_read(buffer, |filter, buffer| {
+            let has_data = ready!(poll_receive(stream, cx, buffer))?;
+            match filter {
+                Filter::Http1(filter) if has_data && client.active.load(Relaxed) == 0 => {
+                    client.in_head.store(true, Relaxed);
+                    filter.set_idle(client.requests.load(Relaxed));
+                }
+                Filter::Http1(_) => {}
+                Filter::Http2(filter) => filter.allows_short_uploads = client.has_refused_upload.load(Relaxed),
             }
+            Poll::Ready(Ok(()))
+        });
+        if let Filter::Http1(filter) = &input.filter {
+            client.checked_heads.store(filter.checked_heads(), Relaxed);
         }
-        Poll::Ready(Ok(()))
+        poll
     }
 }
 

@@ -23,8 +23,6 @@ mod gateway;
 mod handshake;
 mod headers;
 mod inbound;
-#[doc(hidden)]
-pub mod lenient;
 mod metrics;
 mod mirror;
 mod origin;
@@ -68,7 +66,6 @@ pub(crate) use auth::AuthQueue;
 pub use backend::untrusted_response;
 pub(crate) use backend::{Backlog, Health};
 pub use client_certificate::untrusted_certificate;
-pub use lenient::untrusted_requests;
 pub(crate) use metrics::Counters;
 pub use password::supports_hash;
 pub use proxy_protocol::untrusted_proxy_header;

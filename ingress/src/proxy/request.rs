@@ -12,6 +12,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
+use server::lenient::{self, HashInPath};
 
 use super::backend::{self, Forwarded, Payload};
 use super::body::{Content, RequestBody, ResponseBody};
@@ -23,7 +24,7 @@ use super::origin::Origin;
 use super::record::Record;
 use super::tunnel::{Accepted, Tunnel};
 use super::variables::Variables;
-use super::{Scheme, access, compression, error_pages, filters, lenient, mirror, target};
+use super::{Scheme, access, compression, error_pages, filters, mirror, target};
 use crate::table::{self, Hsts, Protocol, Route};
 
 /// An unread HTTP/1 request body up to this size is discarded, so that its connection stays open.
@@ -86,7 +87,7 @@ pub(super) fn handle(
     request: Request<Incoming>,
 ) -> impl Future<Output = Response<ResponseBody>> + use<> {
     let (mut request, body) = request.into_parts();
-    lenient::restore(&mut request);
+    lenient::restore(&mut request, HashInPath::EndsTarget);
     let table = client.shared.table.load();
     let (compresses, hsts_age) = (table.settings.compression, table.settings.hsts);
     let mut record = Record::begin(client.clone(), &request, Origin::new(client, &request, &table.settings));

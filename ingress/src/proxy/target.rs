@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use http::header::HOST;
 use http::request::Parts;
 use http::{Uri, Version};
+use server::lenient::AsSent;
 
-use super::lenient::AsSent;
 use crate::table::{self, Route};
 
 /// The host and port that a request names. `None` if it is missing, repeated or malformed.

@@ -127,6 +127,7 @@ async fn connection(
             Ok::<_, std::convert::Infallible>(held(answer, running))
         }
     });
+    let (stream, service) = server::lenient::wrap(stream, false, service);
     let mut http = hyper::server::conn::http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(limits.known_idle).max_buf_size(MAX_HEADERS);
     let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(stream), service).with_upgrades());

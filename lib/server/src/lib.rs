@@ -1,8 +1,9 @@
 //! What every HTTP server in Coxswain shares: the accept loop, connection limits, TLS with certificate reload,
-//! and reverse proxying.
+//! lenient request targets, and reverse proxying.
 //!
 //! The crate depends on no other crate of the workspace, so it compiles alongside `api`.
 
+pub mod lenient;
 pub mod listener;
 pub mod proxy;
 pub mod router;

@@ -28,7 +28,7 @@ pub fn serve(listener: TcpListener, router: Router, limits: Limits) -> BoxFuture
 }
 
 async fn connection(stream: TcpStream, router: Router, timeout: Duration) {
-    let service = TowerToHyperService::new(router);
+    let (stream, service) = crate::lenient::wrap(stream, false, TowerToHyperService::new(router));
     let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
     if let Ok(Err(error)) = tokio::time::timeout(timeout, connection).await {
         tracing::debug!(%error, "an HTTP connection failed");

@@ -104,6 +104,7 @@ async fn serve_connection(stream: Box<dyn Io>, proxy: Arc<Proxy>) {
         let proxy = proxy.clone();
         async move { Ok::<_, Infallible>(proxy.respond(request).await) }
     });
+    let (stream, service) = server::lenient::wrap(stream, false, service);
     let connection = http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service);
     if let Err(error) = connection.with_upgrades().await {
         tracing::debug!(%error, "a connection to the API proxy failed");

@@ -18,7 +18,7 @@ pub const TARGETS: &[Target] = &[
         shape: Shape::Text(RESPONSE),
         inputs: 2000,
         corpus: requests,
-        run: ingress::proxy::untrusted_requests,
+        run: server::lenient::untrusted_requests,
     },
     Target {
         name: "ingress-proxy-header",

@@ -1,7 +1,7 @@
 //! HTTP/1: after each read, the filter and hyper must have seen the same number of requests begin and end.
 
 use http::{Version, header};
-use ingress::proxy::lenient::{Filter, http1};
+use server::lenient::{Filter, HashInPath, http1};
 
 use super::server::{Log, Server};
 use super::{choose, filtered, reads};
@@ -33,7 +33,7 @@ pub fn run(rng: &mut Rng) {
     }
     let shown = input.escape_ascii().to_string();
     let (mut alone, mut behind) = (Server::new(Version::HTTP_11), Server::new(Version::HTTP_11));
-    let mut filter = Filter::new(false);
+    let mut filter = Filter::new(false, HashInPath::EndsTarget);
     for read in reads(rng, &input) {
         alone.receive(read);
         behind.receive(&filtered(&mut filter, &[read]).unwrap_or_default());

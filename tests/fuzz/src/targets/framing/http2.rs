@@ -1,7 +1,7 @@
 //! HTTP/2: after each frame, hyper must have seen the same requests with the filter as without it.
 
 use http::Version;
-use ingress::proxy::lenient::Filter;
+use server::lenient::{Filter, HashInPath};
 
 use super::hpack::Encoder;
 use super::server::{Request, Server};
@@ -60,7 +60,7 @@ pub fn run(rng: &mut Rng) {
     // Keeping a short upload open is a deliberate difference from hyper, which must not affect a valid connection.
     let allows_short_uploads = is_valid && rng.one_in(2);
     let new_filter = || {
-        let mut filter = Filter::new(true);
+        let mut filter = Filter::new(true, HashInPath::EndsTarget);
         if let Filter::Http2(filter) = &mut filter {
             filter.allows_short_uploads = allows_short_uploads;
         }

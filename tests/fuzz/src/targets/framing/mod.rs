@@ -1,4 +1,4 @@
-//! Compares the Ingress's request filter with hyper, so that the two cannot disagree on where a request ends.
+//! Compares the servers' request filter with hyper, so that the two cannot disagree on where a request ends.
 //!
 //! An input seeds a generator of connections, half of which are then damaged. One hyper server gets a connection as it
 //! is, and another gets it through the filter. Most targets have bytes that the filter replaces although hyper accepts
@@ -9,7 +9,7 @@ mod http1;
 mod http2;
 mod server;
 
-use ingress::proxy::lenient::Filter;
+use ::server::lenient::Filter;
 
 use super::Target;
 use crate::mutate::Shape;

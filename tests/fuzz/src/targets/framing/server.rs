@@ -13,7 +13,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::TokioIo;
-use ingress::proxy::lenient::{self, AsSent};
+use server::lenient::{self, AsSent, HashInPath};
 use tokio::io::{AsyncWriteExt as _, SimplexStream, WriteHalf};
 
 /// A request as a backend would get it.
@@ -110,7 +110,7 @@ async fn record(log: Rc<RefCell<Log>>, request: http::Request<Incoming>) -> hype
     if received.contains('"') {
         log.borrow_mut().first_unfiltered.get_or_insert(index);
     }
-    lenient::restore(&mut head);
+    lenient::restore(&mut head, HashInPath::EndsTarget);
     let target = head.extensions.remove().map_or_else(|| received.into(), |AsSent(sent)| sent);
     log.borrow_mut().requests.push(Request {
         method: head.method,

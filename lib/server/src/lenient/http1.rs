@@ -2,7 +2,7 @@
 //!
 //! hyper still decides what is valid. Where the framing is in doubt, the filter changes nothing from there on.
 
-use super::{Edit, is_replaced, stand_in};
+use super::{Edit, HashInPath, stand_in};
 
 /// Enough of a line for the header names below and a length.
 const LINE_BYTES: usize = 64;
@@ -11,6 +11,7 @@ const END_OF_TRAILERS: &[u8] = b"\r\n\r\n";
 
 #[derive(Default)]
 pub struct Filter {
+    hash: HashInPath,
     state: State,
     /// The start of a line that arrives in pieces.
     line: Vec<u8>,
@@ -47,6 +48,10 @@ struct Head {
 }
 
 impl Filter {
+    pub(super) fn new(hash: HashInPath) -> Self {
+        Self { hash, ..Self::default() }
+    }
+
     /// The number of requests, from the first, that are known not to have both `Content-Length` and
     /// `Transfer-Encoding`. It stops growing at one that has both, and where the framing is in doubt.
     pub fn checked_heads(&self) -> usize {
@@ -77,7 +82,7 @@ impl Filter {
                     State::BetweenRequests
                 }
                 State::BetweenRequests => State::RequestLine { in_query: false },
-                State::RequestLine { in_query } => request_line(edit, in_query),
+                State::RequestLine { in_query } => request_line(edit, self.hash, in_query),
                 State::Headers | State::ChunkSize => self.line(edit),
                 State::Trailers(matched) => {
                     edit.keep(1);
@@ -163,8 +168,8 @@ impl Filter {
 }
 
 /// Proceeds to the end of the line or past its next special byte. hyper refuses stand-ins outside the target.
-fn request_line(edit: &mut Edit<'_>, in_query: bool) -> State {
-    let is_special = |byte: &u8| matches!(byte, b'\n' | b'?') || is_replaced(*byte, in_query);
+fn request_line(edit: &mut Edit<'_>, hash: HashInPath, in_query: bool) -> State {
+    let is_special = |byte: &u8| matches!(byte, b'\n' | b'?') || hash.replaces(*byte, in_query);
     edit.keep(edit.rest.iter().position(is_special).map_or(u64::MAX, |count| count as u64));
     match edit.rest.first() {
         None => State::RequestLine { in_query },
@@ -187,7 +192,7 @@ fn number(text: &[u8], radix: u32) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::Filter as AnyFilter;
+    use super::super::{Filter as AnyFilter, HashInPath};
 
     #[test]
     fn only_request_lines_change_however_the_input_is_split() {
@@ -204,8 +209,8 @@ mod tests {
             let requests = requests.replace('|', "\r\n");
             let (input, expected) = (requests.replace('!', "<"), requests.replace('!', "\u{F73C}"));
             for size in 1..=input.len() {
-                let output =
-                    String::from_utf8(AnyFilter::new(false).apply_to_all(input.as_bytes(), size).unwrap()).unwrap();
+                let filter = AnyFilter::new(false, HashInPath::EndsTarget);
+                let output = String::from_utf8(filter.apply_to_all(input.as_bytes(), size).unwrap()).unwrap();
                 assert_eq!(output, expected, "in pieces of {size}");
             }
         }

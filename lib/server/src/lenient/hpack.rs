@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-use super::{huffman, is_replaced, stand_in};
+use super::{HashInPath, huffman, stand_in};
 
 /// The size of the dynamic table that the server allows.
 const TABLE_BYTES: usize = 4096;
@@ -18,6 +18,7 @@ const MAX_OUTPUT_BYTES: usize = 256 * 1024;
 
 #[derive(Default)]
 pub(super) struct Rewriter {
+    hash: HashInPath,
     /// The newest is first, as indexes count. So it does no harm that some entries outlast those of the client.
     table: VecDeque<Field<'static>>,
     table_bytes: usize,
@@ -38,6 +39,10 @@ enum Name<'a> {
 }
 
 impl Rewriter {
+    pub fn new(hash: HashInPath) -> Self {
+        Self { hash, ..Self::default() }
+    }
+
     /// Whether hyper's table lacks entries, so that it must not get an original block again.
     pub fn has_diverged(&self) -> bool {
         self.has_diverged
@@ -59,7 +64,7 @@ impl Rewriter {
                 0x20..0x40 => integer(&mut rest, 5).map(|_| None)?,
                 _ => Some(self.literal(&mut rest, if is_added { 6 } else { 4 })?),
             };
-            let path = field.as_ref().and_then(Field::replaced_path);
+            let path = field.as_ref().and_then(|field| field.replaced_path(self.hash));
             let (has_diverged, original) = (self.has_diverged, &block[start..block.len() - rest.len()]);
             match field.as_ref().filter(|_| has_diverged || path.is_some()) {
                 Some(field) => field.write(path.as_deref(), output.get_or_insert_with(|| block[..start].to_vec())),
@@ -127,17 +132,17 @@ impl Field<'_> {
     }
 
     /// The value with stand-ins, if this is a path that needs any.
-    fn replaced_path(&self) -> Option<Vec<u8>> {
+    fn replaced_path(&self, hash: HashInPath) -> Option<Vec<u8>> {
         let is_path = match &self.name {
             Name::Static(index) => matches!(index, 4 | 5),
-            Name::Literal(name) => name.len() <= 10 && *decode(name)? == *b":path",
+            Name::Literal(name) => name.len() <= 10 && is_path_name(name),
         };
-        if !is_path {
+        if !is_path || is_plain(&self.value) {
             return None;
         }
         let path = decode(&self.value)?;
         let query = memchr::memchr(b'?', &path).unwrap_or(path.len());
-        let needs_one = |(index, byte): (usize, &u8)| is_replaced(*byte, index > query);
+        let needs_one = |(index, byte): (usize, &u8)| hash.replaces(*byte, index > query);
         path.iter().enumerate().find(|entry| needs_one(*entry))?;
         let mut replaced = Vec::new();
         for (index, byte) in path.iter().enumerate() {
@@ -199,11 +204,34 @@ fn string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(&start[..start.len() - rest.len()])
 }
 
+/// Whether a result of [`string`] certainly needs no stand-in. It is quicker than [`decode`], and allocates nothing.
+fn is_plain(encoded: &[u8]) -> bool {
+    let is_plain = |byte: u8| !HashInPath::Ordinary.replaces(byte, true);
+    text(encoded).is_some_and(|(is_huffman, text)| {
+        if is_huffman { huffman::Decoder::new(text).all(is_plain) } else { text.iter().copied().all(is_plain) }
+    })
+}
+
+/// Whether a result of [`string`] is `:path`.
+fn is_path_name(encoded: &[u8]) -> bool {
+    text(encoded).is_some_and(
+        |(is_huffman, text)| {
+            if is_huffman { huffman::Decoder::new(text).eq(*b":path") } else { text == b":path" }
+        },
+    )
+}
+
 /// The text of a result of [`string`].
-fn decode(mut encoded: &[u8]) -> Option<Cow<'_, [u8]>> {
+fn decode(encoded: &[u8]) -> Option<Cow<'_, [u8]>> {
+    let (is_huffman, text) = text(encoded)?;
+    if is_huffman { huffman::decode(text).map(Cow::Owned) } else { Some(text.into()) }
+}
+
+/// Whether a result of [`string`] is in Huffman code, and its bytes after the length.
+fn text(mut encoded: &[u8]) -> Option<(bool, &[u8])> {
     let is_huffman = encoded.first()? & 0x80 != 0;
     integer(&mut encoded, 7)?;
-    if is_huffman { huffman::decode(encoded).map(Cow::Owned) } else { Some(encoded.into()) }
+    Some((is_huffman, encoded))
 }
 
 #[cfg(test)]

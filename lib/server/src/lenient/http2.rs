@@ -2,9 +2,9 @@
 
 use std::io;
 
-use super::Edit;
 use super::hpack::Rewriter;
 use super::uploads::Uploads;
+use super::{Edit, HashInPath};
 
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_BYTES: usize = 9;
@@ -12,6 +12,8 @@ const HEAD_BYTES: usize = 9;
 const MAX_PAYLOAD: usize = 16_384;
 /// For the frames of one block. It is twice the limit for headers, so that hyper is the one to refuse those.
 const MAX_HELD_BYTES: usize = 128 * 1024;
+/// How much more than its input one pass may produce. A few bytes can refer to large headers, in block after block.
+const MAX_GROWTH_BYTES: usize = 1 << 20;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -35,13 +37,13 @@ pub struct Filter {
     pub allows_short_uploads: bool,
 }
 
-impl Default for Filter {
-    fn default() -> Self {
+impl Filter {
+    pub(super) fn new(hash: HashInPath) -> Self {
         Self {
             passing: PREFACE.len() as u64,
             held: Vec::new(),
             frame_start: 0,
-            rewriter: Rewriter::default(),
+            rewriter: Rewriter::new(hash),
             uploads: Uploads::default(),
             allows_short_uploads: false,
         }
@@ -79,8 +81,11 @@ fn stream_id(mut bytes: [u8; 4]) -> [u8; 4] {
 
 impl Filter {
     pub(super) fn apply(&mut self, edit: &mut Edit<'_>) -> io::Result<()> {
+        let limit = edit.rest.len() + MAX_GROWTH_BYTES;
         while !edit.rest.is_empty() {
-            if self.passing > 0 {
+            if edit.output.len() > limit {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "HTTP/2 header blocks are too large"));
+            } else if self.passing > 0 {
                 self.passing -= edit.keep(self.passing);
             } else if let Some(head) =
                 Head::parse(edit.rest).filter(|head| self.held.is_empty() && !head.starts_block())
@@ -94,7 +99,7 @@ impl Filter {
                 } else {
                     self.passing += HEAD_BYTES as u64;
                 }
-            } else if self.hold(edit).is_none() {
+            } else if self.follow_block(edit).is_none() {
                 if self.rewriter.has_diverged() {
                     return Err(io::Error::new(io::ErrorKind::InvalidData, "an HTTP/2 header block is invalid"));
                 }
@@ -111,6 +116,27 @@ impl Filter {
         head.kind == DATA
             && self.uploads.ends_early(head.stream, head.length, head.flags & END_STREAM != 0)
             && self.allows_short_uploads
+    }
+
+    /// Proceeds with a header block or a partial frame. `None` if the input is invalid or too large.
+    fn follow_block(&mut self, edit: &mut Edit<'_>) -> Option<()> {
+        let is_block = |head: &Head| head.flags & END_HEADERS != 0 && head.length <= MAX_PAYLOAD;
+        let head = Head::parse(edit.rest).filter(|head| self.held.is_empty() && is_block(head));
+        let Some(frame) = head.and_then(|head| edit.rest.get(..HEAD_BYTES + head.length)) else {
+            return self.hold(edit);
+        };
+        // Most blocks are one frame that arrives whole and stays the same, so they need no copy.
+        match self.rewritten(frame) {
+            Some(None) => {
+                edit.keep(frame.len() as u64);
+            }
+            Some(Some(frames)) => {
+                edit.remove(frame.len());
+                edit.insert(&frames);
+            }
+            None => return None,
+        }
+        Some(())
     }
 
     /// Collects more of a frame, and passes on what is complete. `None` if the input is invalid or too large.
@@ -136,7 +162,10 @@ impl Filter {
             self.frame_start = end;
             return Some(());
         } else {
-            self.pass_block(edit)?;
+            let held = std::mem::take(&mut self.held);
+            let rewritten = self.rewritten(&held);
+            self.held = held;
+            edit.insert(rewritten?.as_ref().unwrap_or(&self.held));
         }
         self.frame_start = 0;
         self.held.clear();
@@ -144,9 +173,10 @@ impl Filter {
         Some(())
     }
 
-    fn pass_block(&mut self, edit: &mut Edit<'_>) -> Option<()> {
-        let first = Head::parse(&self.held)?;
-        let (mut payload, mut rest) = self.held[HEAD_BYTES..].split_at(first.length);
+    /// New frames for those of one block. `None` if the block is invalid, and `Some(None)` if it can stay as it is.
+    fn rewritten(&mut self, frames: &[u8]) -> Option<Option<Vec<u8>>> {
+        let first = Head::parse(frames)?;
+        let (mut payload, mut rest) = frames[HEAD_BYTES..].split_at(first.length);
         if first.flags & PADDED != 0 {
             let (padding, padded) = payload.split_first()?;
             payload = &padded[..padded.len().checked_sub(usize::from(*padding))?];
@@ -169,21 +199,18 @@ impl Filter {
         if let Some(length) = self.rewriter.content_length.filter(|_| first.flags & END_STREAM == 0) {
             self.uploads.begin(first.stream, length);
         }
-        let Some(block) = rewritten else {
-            edit.insert(&self.held);
-            return Some(());
-        };
-        let payload = [priority, &block].concat();
+        let Some(block) = rewritten else { return Some(None) };
+        let (payload, mut frames) = ([priority, &block].concat(), Vec::new());
         let count = payload.len().div_ceil(MAX_PAYLOAD);
         for (index, part) in payload.chunks(MAX_PAYLOAD).enumerate() {
             let (kind, flags) =
                 if index == 0 { (HEADERS, first.flags & !(PADDED | END_HEADERS)) } else { (CONTINUATION, 0) };
-            edit.insert(&(part.len() as u32).to_be_bytes()[1..]);
-            edit.insert(&[kind, flags | if index + 1 == count { END_HEADERS } else { 0 }]);
-            edit.insert(&first.stream);
-            edit.insert(part);
+            frames.extend_from_slice(&(part.len() as u32).to_be_bytes()[1..]);
+            frames.extend([kind, flags | if index + 1 == count { END_HEADERS } else { 0 }]);
+            frames.extend(first.stream);
+            frames.extend_from_slice(part);
         }
-        Some(())
+        Some(Some(frames))
     }
 }
 
@@ -192,6 +219,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::Filter as AnyFilter;
     use super::*;
+
+    fn filter() -> AnyFilter {
+        AnyFilter::new(true, HashInPath::EndsTarget)
+    }
 
     fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
         [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
@@ -205,8 +236,21 @@ mod tests {
         let changed = frame(HEADERS, 1 | PRIORITY | END_HEADERS, b"prior\x82\x04\x04/\xEF\x9C\xBC");
         let expected = [PREFACE, &plain, &data, &changed, &data].concat();
         for size in 1..=input.len() {
-            assert_eq!(AnyFilter::new(true).apply_to_all(&input, size).unwrap(), expected, "in pieces of {size}");
+            assert_eq!(filter().apply_to_all(&input, size).unwrap(), expected, "in pieces of {size}");
         }
+    }
+
+    #[test]
+    fn small_blocks_cannot_expand_without_limit() {
+        // An indexed path that needs a stand-in, and an indexed field of 10,000 bytes.
+        let indexed = [&b"\x44\x02/<\x40\x01a\x7F\x91\x4D"[..], &[b'a'; 10_000]].concat();
+        let expand = |blocks: usize| {
+            let references = frame(HEADERS, END_HEADERS, &[0xBE; 20]).repeat(blocks);
+            let input = [PREFACE, &frame(HEADERS, END_HEADERS, &indexed), &references].concat();
+            filter().apply_to_all(&input, input.len())
+        };
+        assert!(expand(1).unwrap().len() > 200_000);
+        assert!(expand(100).is_err());
     }
 
     #[test]
@@ -216,9 +260,9 @@ mod tests {
         };
         let start = [PREFACE, &stream(b"\x5C\x012", b"b", END_STREAM), &stream(b"\x82", b"", END_STREAM)].concat();
         let input = [&start[..], &stream(b"\xBE", b"", END_STREAM)].concat();
-        assert_eq!(AnyFilter::new(true).apply_to_all(&input, 1).unwrap(), input);
+        assert_eq!(filter().apply_to_all(&input, 1).unwrap(), input);
         for size in 1..=input.len() {
-            let filter = Filter { allows_short_uploads: true, ..Filter::default() };
+            let filter = Filter { allows_short_uploads: true, ..Filter::new(HashInPath::EndsTarget) };
             let output = AnyFilter::Http2(Box::new(filter)).apply_to_all(&input, size).unwrap();
             assert_eq!(output, [&start[..], &stream(b"\xBE", b"", 0)].concat(), "in pieces of {size}");
         }
@@ -235,9 +279,9 @@ mod tests {
             endless,
         ] {
             let input = [PREFACE, &invalid].concat();
-            assert_eq!(AnyFilter::new(true).apply_to_all(&input, 100).unwrap(), input);
+            assert_eq!(filter().apply_to_all(&input, 100).unwrap(), input);
             let input = [PREFACE, &frame(HEADERS, END_HEADERS, b"\x44\x02/<"), &invalid].concat();
-            assert!(AnyFilter::new(true).apply_to_all(&input, 100).is_err());
+            assert!(filter().apply_to_all(&input, 100).is_err());
         }
     }
 }

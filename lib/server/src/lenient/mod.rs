@@ -1,14 +1,15 @@
-//! Carries request targets past hyper that nginx accepts and the `http` crate does not, such as `/?q=up{job="node"}`.
+//! Carries request targets past hyper that Go and nginx accept and the `http` crate does not, such as `/?q=a>0`.
 //!
 //! Before hyper reads a connection, a [`Filter`] replaces each such byte in a target with a stand-in, a character from
 //! Unicode's private use area. [`restore`] undoes that for each request.
 //!
-//! The module is public only for `tests/fuzz`, which compares it with hyper.
+//! [`wrap`] sets up both for a connection. `tests/fuzz` compares the filter with hyper.
 
 mod hpack;
 pub mod http1;
 mod http2;
 mod huffman;
+mod stream;
 mod uploads;
 
 use std::io;
@@ -17,6 +18,8 @@ use bytes::Bytes;
 use http::Uri;
 use http::request::Parts;
 
+pub use stream::{Input, Stream, wrap};
+
 /// The stand-in for a byte is this code point plus the byte.
 const STAND_INS: u32 = 0xF700;
 
@@ -24,17 +27,29 @@ const STAND_INS: u32 = 0xF700;
 #[derive(Clone)]
 pub struct AsSent(pub Bytes);
 
-/// Whether a byte gets a stand-in. A `#` in the path gets none, because backends disagree on whether it ends the path.
-fn is_replaced(byte: u8, in_query: bool) -> bool {
-    matches!(byte, b'"' | b'<' | b'>' | b'`' | 0x80..) || (in_query && byte == b'#')
+/// What a `#` before the query means. In the query it is always an ordinary byte.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum HashInPath {
+    /// hyper drops the rest of the target. This suits a proxy, because its backends disagree on the meaning.
+    #[default]
+    EndsTarget,
+    /// It is part of the path, as in Go.
+    Ordinary,
+}
+
+impl HashInPath {
+    /// Whether a byte gets a stand-in.
+    fn replaces(self, byte: u8, in_query: bool) -> bool {
+        matches!(byte, b'"' | b'<' | b'>' | b'`' | 0x80..) || (byte == b'#' && (in_query || self == Self::Ordinary))
+    }
 }
 
 fn stand_in(byte: u8) -> [u8; 3] {
     [0xEF, 0x9C + (byte >> 6), 0x80 + (byte & 0x3F)]
 }
 
-/// Gives the request a URI with percent escapes in place of stand-ins, and an [`AsSent`].
-pub fn restore(request: &mut Parts) {
+/// Gives the request a URI with percent escapes in place of stand-ins, and an [`AsSent`]. `hash` is the filter's.
+pub fn restore(request: &mut Parts, hash: HashInPath) {
     let Some(target) = request.uri.path_and_query().filter(|target| !target.as_str().is_ascii()) else {
         return;
     };
@@ -44,7 +59,7 @@ pub fn restore(request: &mut Parts) {
         // A client can send any stand-in itself, so none may turn into a space or a line break.
         let byte = u32::from(character).checked_sub(STAND_INS).and_then(|offset| u8::try_from(offset).ok());
         let start = sent.len();
-        match byte.filter(|byte| is_replaced(*byte, in_query)) {
+        match byte.filter(|byte| hash.replaces(*byte, in_query)) {
             Some(byte) => sent.push(byte),
             None => sent.extend(character.encode_utf8(&mut [0; 4]).bytes()),
         }
@@ -71,8 +86,8 @@ pub enum Filter {
 }
 
 impl Filter {
-    pub fn new(is_http2: bool) -> Self {
-        if is_http2 { Self::Http2(Box::default()) } else { Self::Http1(http1::Filter::default()) }
+    pub fn new(is_http2: bool, hash: HashInPath) -> Self {
+        if is_http2 { Self::Http2(Box::new(http2::Filter::new(hash))) } else { Self::Http1(http1::Filter::new(hash)) }
     }
 
     /// Filters the next bytes from the client. The result is as many leading bytes of `input` as the returned number
@@ -139,7 +154,7 @@ impl<'a> Edit<'a> {
 /// Filters arbitrary bytes as both protocols, for the fuzzer. How they are split must not matter.
 pub fn untrusted_requests(input: &[u8]) {
     for (is_http2, input) in [(false, input), (true, &[http2::PREFACE, input].concat())] {
-        let filtered = |size| Filter::new(is_http2).apply_to_all(input, size).ok();
+        let filtered = |size| Filter::new(is_http2, HashInPath::Ordinary).apply_to_all(input, size).ok();
         assert_eq!(filtered(3), filtered(input.len() + 1));
     }
 }
@@ -153,7 +168,7 @@ mod tests {
     fn only_the_stand_ins_of_replaced_bytes_are_restored() {
         let target = "/\u{F73C}\u{F723}\u{F70A}?\u{F722}\u{F7E9}\u{F723}\u{F720}";
         let (mut request, ()) = http::Request::get(target).body(()).unwrap().into_parts();
-        restore(&mut request);
+        restore(&mut request, HashInPath::EndsTarget);
         assert_eq!(request.uri, "/%3C%EF%9C%A3%EF%9C%8A?%22%E9%23%EF%9C%A0");
         let AsSent(sent) = request.extensions.get().unwrap();
         assert_eq!(sent[..], b"/<\xEF\x9C\xA3\xEF\x9C\x8A?\"\xE9#\xEF\x9C\xA0"[..]);
