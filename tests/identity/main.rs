@@ -6,6 +6,7 @@
 mod changes;
 mod deleted;
 mod expiry;
+mod kubeconfigs;
 mod late_network;
 mod names;
 mod servers;

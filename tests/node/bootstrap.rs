@@ -8,7 +8,7 @@ use testkit::{Machines, Service, wait_for};
 use crate::node::COX;
 
 #[test]
-#[ignore = "needs root, 2 nodes, openssl"]
+#[ignore = "needs root, 2 nodes, openssl, faketime"]
 fn a_kubelet_gets_its_certificates_and_renews_them() {
     let machines = Machines::new(COX, 2).unwrap();
     run(&mut machines.cox(1, &["server", "--detach"]).unwrap()).unwrap();
@@ -42,14 +42,16 @@ fn a_kubelet_gets_its_certificates_and_renews_them() {
     let _first = start();
     answers();
 
-    // What Kubernetes' own kubelet leaves: a key in SEC1's form, a certificate for another day, and no token.
+    // What Kubernetes' own kubelet leaves: a key in SEC1's form, a certificate that is due, and no token.
     let short = format!(
         "pkill -x cox; while pgrep -x cox; do sleep 0.1; done; rm bootstrap.conf
          openssl ecparam -name prime256v1 -genkey -noout -out key
-         openssl req -x509 -key key -days 1 -subj /O=system:nodes/CN=system:node:worker -CA {0}/ca.crt -CAkey {0}/ca.key \
+         LD_PRELOAD={1} FAKETIME=-20h openssl req -x509 -key key -days 1 \
+             -subj /O=system:nodes/CN=system:node:worker -CA {0}/ca.crt -CAkey {0}/ca.key \
              -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=clientAuth -out crt
          cat crt key > kubelet-client-current.pem",
-        pki.display()
+        pki.display(),
+        testkit::tools::faketime()
     );
     sh(&short).unwrap();
     let _second = start();

@@ -6,8 +6,8 @@ pub(super) use trust::certificate::key_hash as hash;
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{KeyPair, PublicKeyData as _, SigningKey as _};
 use ring::rand::{SecureRandom as _, SystemRandom};
+use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};
 
 use super::{LIFETIME, der};
@@ -264,20 +264,9 @@ impl Authority {
     }
 }
 
-/// Reads a CA's key. `ring` takes only PKCS #8, but Vault, cfssl and older OpenSSL write PKCS #1 and SEC 1.
-fn read_key(text: &str) -> Result<KeyPair, PkiError> {
-    let wrapped = |algorithm: &[u8], key: &[u8]| {
-        KeyPair::try_from(der::sequence(&[&der::integer(&[0]), algorithm, &der::octets(key)])).ok()
-    };
-    let p384 = der::sequence(&[&der::oid(&[1, 2, 840, 10045, 2, 1]), &der::oid(&[1, 3, 132, 0, 34])]);
-    let key = match PrivateKeyDer::from_pem_slice(text.as_bytes()) {
-        Ok(PrivateKeyDer::Pkcs1(key)) => wrapped(&der::RSA, key.secret_pkcs1_der()),
-        Ok(PrivateKeyDer::Sec1(key)) => {
-            wrapped(&der::EC_P256, key.secret_sec1_der()).or_else(|| wrapped(&p384, key.secret_sec1_der()))
-        }
-        Ok(key) => KeyPair::try_from(key.secret_der()).ok(),
-        Err(_) => None,
-    };
+/// Reads a PEM key in PKCS #1, PKCS #8 or SEC 1.
+pub fn read_key(text: &str) -> Result<KeyPair, PkiError> {
+    let key = trust::private_key::to_pkcs8(text.as_bytes()).and_then(|der| KeyPair::try_from(der).ok());
     let expected = "expected an unencrypted PEM key: RSA of 2048 to 4096 bits, or ECDSA P-256 or P-384";
     key.ok_or_else(|| PkiError::Key(expected.to_owned()))
 }

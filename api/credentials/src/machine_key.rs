@@ -13,7 +13,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::certificate::{Authority, PkiError, hash};
+use super::certificate::{Authority, PkiError, hash, read_key};
 use super::possession;
 
 /// Node annotation: the [`MachineKey::id`] of the machine that owns the name.
@@ -37,9 +37,9 @@ impl MachineKey {
         KeyPair::generate().map(|key| key.serialize_pem()).map_err(|error| PkiError::Key(error.to_string()))
     }
 
-    /// Loads a PKCS #8 key.
+    /// Loads a key, which may be one that upstream's kubelet wrote.
     pub fn from_pem(pem: &str) -> Result<Self, PkiError> {
-        KeyPair::from_pem(pem).map(Self).map_err(|error| PkiError::Key(error.to_string()))
+        read_key(pem).map(Self)
     }
 
     /// `sha256:` and the hash of the public key.

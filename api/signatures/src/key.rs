@@ -79,11 +79,14 @@ pub struct PrivateKey {
 }
 
 impl PrivateKey {
-    /// Reads cosign's encrypted key, or a plain one in PKCS #8. `password` is called only for the former.
+    /// Reads cosign's encrypted key, or a plain one in PKCS #8 or SEC 1. Only the former calls `password`.
     ///
     /// # Errors
     /// The text is no such key, or the password is wrong.
     pub fn from_pem(pem: &str, password: &dyn Fn() -> Result<String, String>) -> Result<Self, String> {
+        if let Some(der) = trust::private_key::to_pkcs8(pem.as_bytes()) {
+            return Self::from_pkcs8(&der);
+        }
         match pem_block(pem)? {
             ("ENCRYPTED SIGSTORE PRIVATE KEY" | "ENCRYPTED COSIGN PRIVATE KEY", sealed) => {
                 Self::from_pkcs8(&decrypt(&sealed, password)?)

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use apiserver_auth::pki::kubeconfig::for_kubeconfig;
 use apiserver_auth::pki::{Authority, LIFETIME, Pair, Pki};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -54,7 +55,7 @@ pub fn issue_admin(layout: &Layout) -> Result<Pair> {
 pub fn write_admin(layout: &Layout, pair: &Pair) -> Result<()> {
     let path = layout.kubeconfig();
     let mut text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-    for (name, pem) in [(CERTIFICATE_FIELD, &pair.certificate), (KEY_FIELD, &pair.key)] {
+    for (name, pem) in [(CERTIFICATE_FIELD, &pair.certificate), (KEY_FIELD, &for_kubeconfig(&pair.key))] {
         let old =
             field(&text, name).with_context(|| format!("{} was edited; restart cox to recreate it", path.display()))?;
         text = text.replacen(old, &STANDARD.encode(pem), 1);

@@ -3,10 +3,6 @@
 use ring::hmac;
 use ring::signature::{self, EcdsaSigningAlgorithm, RsaEncoding, VerificationAlgorithm};
 
-/// DER object identifiers of the curves.
-const P256: &[u8] = &[0x06, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
-const P384: &[u8] = &[0x06, 5, 0x2b, 0x81, 4, 0, 0x22];
-
 /// A value of the `alg` header. ES512 is missing because `ring` does not implement P-521.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Algorithm {
@@ -28,7 +24,7 @@ pub enum Algorithm {
 pub(crate) enum Scheme {
     Hmac(hmac::Algorithm),
     Rsa(&'static dyn RsaEncoding),
-    Ecdsa { signing: &'static EcdsaSigningAlgorithm, curve: &'static [u8] },
+    Ecdsa(&'static EcdsaSigningAlgorithm),
     Ed25519,
 }
 
@@ -74,8 +70,8 @@ impl Algorithm {
             Self::Ps256 => Scheme::Rsa(&signature::RSA_PSS_SHA256),
             Self::Ps384 => Scheme::Rsa(&signature::RSA_PSS_SHA384),
             Self::Ps512 => Scheme::Rsa(&signature::RSA_PSS_SHA512),
-            Self::Es256 => Scheme::Ecdsa { signing: &signature::ECDSA_P256_SHA256_FIXED_SIGNING, curve: P256 },
-            Self::Es384 => Scheme::Ecdsa { signing: &signature::ECDSA_P384_SHA384_FIXED_SIGNING, curve: P384 },
+            Self::Es256 => Scheme::Ecdsa(&signature::ECDSA_P256_SHA256_FIXED_SIGNING),
+            Self::Es384 => Scheme::Ecdsa(&signature::ECDSA_P384_SHA384_FIXED_SIGNING),
             Self::EdDsa => Scheme::Ed25519,
         }
     }

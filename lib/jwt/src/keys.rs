@@ -4,8 +4,6 @@ use ring::error::{KeyRejected, Unspecified};
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ring::signature::{EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaEncoding, RsaKeyPair, UnparsedPublicKey};
-use rustls_pki_types::PrivateKeyDer;
-use rustls_pki_types::pem::PemObject as _;
 
 use crate::algorithm::{Algorithm, Scheme};
 
@@ -74,49 +72,16 @@ impl SigningKey {
 
 impl Secret {
     fn read(scheme: Scheme, key: &[u8]) -> Result<Self, KeyError> {
-        let der = || PrivateKeyDer::from_pem_slice(key).map_err(|_| KeyError::Pem);
+        let der = || trust::private_key::to_pkcs8(key).ok_or(KeyError::Pem);
         Ok(match scheme {
             Scheme::Hmac(algorithm) => Self::Hmac(Box::new(hmac::Key::new(algorithm, key))),
-            Scheme::Rsa(encoding) => {
-                let pair = match der()? {
-                    PrivateKeyDer::Pkcs1(key) => RsaKeyPair::from_der(key.secret_pkcs1_der())?,
-                    other => RsaKeyPair::from_pkcs8(other.secret_der())?,
-                };
-                Self::Rsa(Box::new(pair), encoding)
+            Scheme::Rsa(encoding) => Self::Rsa(Box::new(RsaKeyPair::from_pkcs8(&der()?)?), encoding),
+            Scheme::Ecdsa(signing) => {
+                Self::Ecdsa(Box::new(EcdsaKeyPair::from_pkcs8(signing, &der()?, &SystemRandom::new())?))
             }
-            Scheme::Ecdsa { signing, curve } => {
-                let pkcs8 = match der()? {
-                    PrivateKeyDer::Sec1(key) => sec1_to_pkcs8(key.secret_sec1_der(), curve),
-                    other => other.secret_der().to_vec(),
-                };
-                Self::Ecdsa(Box::new(EcdsaKeyPair::from_pkcs8(signing, &pkcs8, &SystemRandom::new())?))
-            }
-            Scheme::Ed25519 => {
-                Self::Ed25519(Box::new(Ed25519KeyPair::from_pkcs8_maybe_unchecked(der()?.secret_der())?))
-            }
+            Scheme::Ed25519 => Self::Ed25519(Box::new(Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der()?)?)),
         })
     }
-}
-
-/// `openssl ecparam -genkey` writes SEC 1, but `ring` reads only PKCS #8.
-fn sec1_to_pkcs8(sec1: &[u8], curve: &[u8]) -> Vec<u8> {
-    const SEQUENCE: u8 = 0x30;
-    const OCTET_STRING: u8 = 0x04;
-    const VERSION: &[u8] = &[2, 1, 0];
-    const EC_PUBLIC_KEY: &[u8] = &[0x06, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1];
-    let algorithm = der_element(SEQUENCE, &[EC_PUBLIC_KEY, curve].concat());
-    der_element(SEQUENCE, &[VERSION, &algorithm, &der_element(OCTET_STRING, sec1)].concat())
-}
-
-/// Encodes an element of less than 64 KiB. A longer one gets a wrong length, so `ring` rejects it.
-fn der_element(tag: u8, content: &[u8]) -> Vec<u8> {
-    let [high, low] = (content.len() as u16).to_be_bytes();
-    let length: &[u8] = match content.len() {
-        ..0x80 => &[low],
-        0x80..0x100 => &[0x81, low],
-        _ => &[0x82, high, low],
-    };
-    [&[tag], length, content].concat()
 }
 
 /// A public key or an HMAC secret.

@@ -8,6 +8,7 @@ mod chain;
 mod constraints;
 pub mod keys;
 pub mod pem;
+pub mod private_key;
 
 use std::path::Path;
 use std::sync::{Arc, LazyLock, OnceLock};

@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+pub use trust::private_key::for_kubeconfig;
 
 use super::certificate::Pair;
 
@@ -31,7 +32,7 @@ pub fn kubeconfig(server: &str, authority_pem: &str, user: &str, credentials: Cr
         Credentials::Certificate(pair) => format!(
             "    client-certificate-data: {}\n    client-key-data: {}\n",
             STANDARD.encode(&pair.certificate),
-            STANDARD.encode(&pair.key)
+            STANDARD.encode(for_kubeconfig(&pair.key))
         ),
     };
     let context = format!("{user}@{cluster}");

@@ -244,7 +244,7 @@ fn certifies(pair: &Pair, profile: &Profile, authority: &Authority, now: Timesta
     else {
         return false;
     };
-    let key = rcgen::KeyPair::from_pem(&pair.key);
+    let key = certificate::read_key(&pair.key);
     let belongs = key.is_ok_and(|k| rcgen::PublicKeyData::subject_public_key_info(&k) == ours.public_key().raw);
     let life = ours.validity().not_before.timestamp()..ours.validity().not_after.timestamp();
     belongs
@@ -284,7 +284,7 @@ pub enum Standing {
 pub fn standing(pair: &Pair, names: &[String], now: Timestamp) -> Standing {
     let Ok(der) = CertificateDer::from_pem_slice(pair.certificate.as_bytes()) else { return Standing::Useless };
     let Ok((_, certificate)) = X509Certificate::from_der(&der) else { return Standing::Useless };
-    let key = rcgen::KeyPair::from_pem(&pair.key);
+    let key = certificate::read_key(&pair.key);
     let belongs = key.is_ok_and(|k| rcgen::PublicKeyData::subject_public_key_info(&k) == certificate.public_key().raw);
     if !belongs || certificate.validity().not_after.timestamp() <= now.as_second() {
         return Standing::Useless;

@@ -46,6 +46,23 @@ fn client_certificates_name_users() {
 }
 
 #[test]
+fn a_kubeconfig_has_its_key_in_sec1_and_that_form_is_read() {
+    use base64::Engine as _;
+    let (ca, profile) = (authority("ca"), Profile::client("jane", &[]));
+    let issued = ca.issue(&profile, LIFETIME, now()).unwrap();
+    let text = kubeconfig("https://cluster.test", &ca.pem(), "jane", Credentials::Certificate(&issued));
+    let key = text.split_once("client-key-data: ").unwrap().1.trim();
+    let key = String::from_utf8(base64::engine::general_purpose::STANDARD.decode(key).unwrap()).unwrap();
+    assert!(key.starts_with("-----BEGIN EC PRIVATE KEY-----\n"));
+
+    let id = |key: &str| machine_key::MachineKey::from_pem(key).unwrap().id();
+    assert_eq!(id(&key), id(&issued.key));
+    let pair = Pair { key, ..issued };
+    assert!(is_good(&pair, &profile, &ca, now()));
+    assert!(matches!(standing(&pair, &[], now()), Standing::Until(_)));
+}
+
+#[test]
 fn directory_is_made_kept_and_renewed() {
     let directory = std::env::temp_dir().join(format!("cox-pki-{}", uuid::Uuid::new_v4()));
     let names = vec!["10.0.0.5".to_owned(), "node-1".to_owned()];
