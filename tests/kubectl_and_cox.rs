@@ -5,6 +5,8 @@
 
 #[path = "kubectl/api_server.rs"]
 mod api_server;
+#[path = "kubectl/applying.rs"]
+mod applying;
 #[path = "kubectl/without_cluster.rs"]
 mod without_cluster;
 

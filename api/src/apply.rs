@@ -4,6 +4,7 @@
 //! [`Write::apply`] merges a configuration and refuses what others own. Sets of fields stay in the JSON form in which
 //! `managedFields` has them, so entries of managers that a write does not touch are not rebuilt.
 
+mod atomic;
 mod compare;
 mod conflict;
 mod managed;
@@ -155,6 +156,7 @@ impl Write<'_> {
             managed.drop_empty();
             return;
         }
+        self.own_atomic_values_whole(managed);
         let own = Effect { changed: comparison.take_changed(), removed: comparison.removed };
         let effects = self.effects(own, old, new, managed);
         managed.lose(&effects);
@@ -193,6 +195,7 @@ impl Write<'_> {
         if managed.0.is_empty() {
             self.track(&Object::new(), &live, "before-first-apply", &mut managed);
         }
+        self.own_atomic_values_whole(&mut managed);
         let outcome = match self.merge(&live, config, managed.clone(), force) {
             Err(conflicts) if self.manager == "kubectl" => {
                 match conflict::not_last_applied(self.schema, self.api_version, &live, conflicts) {
@@ -280,6 +283,13 @@ impl Write<'_> {
     }
 }
 
+/// A manifest as the last-applied annotation holds it. It is escaped as Go does, or kubectl would see a change.
+pub fn last_applied_text(manifest: &Value) -> String {
+    let escapes =
+        [('<', "\\u003c"), ('>', "\\u003e"), ('&', "\\u0026"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")];
+    escapes.into_iter().fold(manifest.to_string(), |text, (character, escape)| text.replace(character, escape)) + "\n"
+}
+
 /// Keeps `kubectl`'s annotation in step with what it applies, when the object has one.
 fn renew_last_applied(new: &mut Object, config: &Object) {
     if object::str_at(new, &["metadata", "annotations", LAST_APPLIED]).is_empty() {
@@ -288,11 +298,10 @@ fn renew_last_applied(new: &mut Object, config: &Object) {
     let mut config = config.clone();
     if let Some(Value::Object(annotations)) = object::metadata_mut(&mut config).get_mut("annotations") {
         annotations.remove(LAST_APPLIED);
-        if annotations.is_empty() {
-            object::metadata_mut(&mut config).remove("annotations");
-        }
+    } else {
+        object::metadata_mut(&mut config).remove("annotations");
     }
-    let text = format!("{}\n", Value::Object(config));
+    let text = last_applied_text(&Value::Object(config));
     let annotations = object::child_mut(object::metadata_mut(new), "annotations");
     annotations.insert(LAST_APPLIED.to_owned(), Value::from(text));
     let size: usize = annotations.iter().map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum();

@@ -29,21 +29,21 @@ const FIXTURES: &str = "
 ";
 
 /// An API server's network namespace and data.
-struct Machine {
+pub struct Machine {
     kubectl: Kubectl,
     network: Network,
     home: TempDir,
 }
 
 impl Machine {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let (network, home) = (Network::lonely().unwrap(), tempfile::tempdir().unwrap());
         let kubeconfig = home.path().join("data/kubeconfig");
         Self { kubectl: Kubectl { entry: network.entry(), kubeconfig, home: home.path().to_owned() }, network, home }
     }
 
     /// Starts the API server, and waits until it is ready.
-    fn start(&self) -> Service {
+    pub fn start(&self) -> Service {
         let mut command = self.network.command(COX);
         command.args(["apiserver", "--node-name", "n1", "--node-ip", &self.network.ip, "--data-dir"]);
         let server = Service::start(command.arg(self.path("data")), &self.path("api.log")).unwrap();
@@ -55,11 +55,11 @@ impl Machine {
         self.home.path().join(name)
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub fn write(&self, name: &str, text: &str) {
         fs::write(self.path(name), text).unwrap();
     }
 
-    fn cox(&self, line: &str) -> Command {
+    pub fn cox(&self, line: &str) -> Command {
         let mut command = self.network.command(COX);
         command.args(line.split(' ')).env("KUBECONFIG", &self.kubectl.kubeconfig).current_dir(&self.home);
         command

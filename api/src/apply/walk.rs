@@ -90,11 +90,11 @@ pub fn element(schema: &Schema, shape: Shape<'_>, value: &Value) -> Result<Key, 
 fn key_element(schema: &Schema, keys: &[Text], map: &Object) -> Result<Key, String> {
     let mut parts: Vec<(&str, Cow<'_, Value>)> = Vec::with_capacity(keys.len());
     for key in keys {
-        if let Some(value) = map.get(key.as_ref()) {
-            parts.push((key, Cow::Borrowed(value)));
-        } else if let Some(default) = key_default(schema, key) {
-            parts.push((key, default));
-        }
+        let stated = map.get(key.as_ref());
+        // A built-in kind stores the default in place of null, so the item must be found under that key.
+        let is_unset = stated.is_none_or(|value| value.is_null() && !schema.definition.is_empty());
+        let default = if is_unset { key_default(schema, key) } else { None };
+        parts.extend(default.or(stated.map(Cow::Borrowed)).map(|value| (key.as_ref(), value)));
     }
     if parts.is_empty() && !keys.is_empty() {
         let keys: Vec<String> = keys.iter().map(|key| crate::field::go_quote(key)).collect();

@@ -16,11 +16,20 @@ pub(crate) fn two_way(from: &Value, to: &Value) -> Value {
     three_way(Some(from), to, from)
 }
 
+/// Whether two objects have the same values in all the fields that a merge patch sets or removes.
+pub(crate) fn agree(patch: &Value, one: &Value, other: &Value) -> bool {
+    match patch {
+        Value::Object(map) => map.iter().all(|(key, patch)| agree(patch, &one[key.as_str()], &other[key.as_str()])),
+        _ => one == other,
+    }
+}
+
 /// What is new or other in `to`.
 fn changes(from: &Value, to: &Value) -> Map {
     let mut patch = Map::new();
-    for (key, value) in to.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null()) {
+    for (key, value) in to.as_object().into_iter().flatten() {
         match from.get(key) {
+            None if value.is_null() => {}
             Some(old) if old == value => {}
             Some(old) if old.is_object() && value.is_object() => {
                 let inner = changes(old, value);

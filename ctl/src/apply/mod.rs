@@ -1,9 +1,14 @@
 //! What `apply` sends: the difference between what was applied last, what is wanted now, and what the server has.
 
+mod derived;
 pub(crate) mod merge;
-pub(crate) mod strategic;
+mod patch;
+mod repeated;
+mod strategic;
 
 use json::Value;
+
+pub(crate) use patch::Patch;
 
 /// The annotation that remembers what was applied last.
 pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
@@ -15,10 +20,7 @@ pub(crate) fn remembered(object: &Value) -> String {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         api::object::child_mut(metadata, "annotations");
     }
-    // These are escaped as Go does, or kubectl would see a change in the annotation.
-    let escapes =
-        [('<', "\\u003c"), ('>', "\\u003e"), ('&', "\\u0026"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")];
-    escapes.into_iter().fold(object.to_string(), |text, (character, escape)| text.replace(character, escape)) + "\n"
+    api::apply::last_applied_text(&object)
 }
 
 /// The object without its null fields. A patch takes null as a deletion, so creating must not store them either.

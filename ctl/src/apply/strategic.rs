@@ -179,6 +179,21 @@ fn merge(into: &mut Members, from: Members, schema: Option<&Schema>) {
             }
         }
     }
+    sort_items(into, schema);
+}
+
+/// Puts the items of each list in the order of its `$setElementOrder`, or the server refuses the patch.
+fn sort_items(patch: &mut Members, schema: Option<&Schema>) {
+    let orders = patch.iter().filter_map(|(key, order)| {
+        Some((key.strip_prefix("$setElementOrder/")?.to_owned(), order.as_array()?.clone()))
+    });
+    for (name, order) in orders.collect::<Vec<_>>() {
+        let key = field(schema, &name).map(|list| list.patch_merge_key.as_ref()).unwrap_or_default();
+        if let Some(Value::Array(items)) = patch.get_mut(&name).filter(|_| !key.is_empty()) {
+            // Deleted items are not in the order, and stay last.
+            items.sort_by_key(|item| order.iter().position(|place| place[key] == item[key]).unwrap_or(usize::MAX));
+        }
+    }
 }
 
 /// Items with the same key become one; those that are deleted stand last.

@@ -3,18 +3,18 @@
 mod autoscaled;
 mod enlarge;
 pub(super) mod prune;
+mod recreate;
 mod server_side;
-
-use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail};
 use json::Value;
 
+use super::change::schema_of;
 use super::create::write_query;
 use super::delete::Deletion;
 use super::mistake_warnings::Written;
 use crate::Resource;
-use crate::apply::{self, LAST_APPLIED, merge, strategic};
+use crate::apply::{self, LAST_APPLIED, Patch};
 use crate::error::{Result, has_reason};
 use crate::flags::Args;
 use crate::output::{DryRun, Told};
@@ -40,7 +40,7 @@ pub(super) const FLAGS: &str = "
 ";
 
 /// How often a patch is made anew when somebody else was faster.
-const RETRIES: usize = 5;
+pub(super) const RETRIES: usize = 5;
 const CLIENT_SIDE_MANAGER: &str = "kubectl-client-side-apply";
 
 pub(super) async fn run(args: &Args) -> Result<()> {
@@ -131,20 +131,9 @@ pub(super) fn check_name(target: &Target) -> Result<()> {
     target::check_name(&target.name).with_context(|| format!("{} in {source:?}", target.resource.kind))
 }
 
-fn schema_of(resource: &Resource) -> Option<Arc<api::Schema>> {
-    api::builtin::schema_of_kind(&api::Gvk::new(&resource.group, &resource.version, &resource.kind))
-}
-
-/// The three-way patch of an object, and the content type of its form.
-pub(super) fn patch_for(resource: &Resource, wanted: &Value, current: &Value) -> (Value, &'static str) {
-    let original = apply::last_applied(current);
-    match schema_of(resource) {
-        Some(schema) => {
-            let patch = strategic::three_way(original.as_ref(), wanted, current, &schema);
-            (patch, "application/strategic-merge-patch+json")
-        }
-        None => (merge::three_way(original.as_ref(), wanted, current), "application/merge-patch+json"),
-    }
+/// The three-way patch of an object.
+pub(super) fn patch_for(resource: &Resource, wanted: &Value, current: &Value) -> Patch {
+    Patch::three_way(schema_of(resource), wanted, current)
 }
 
 /// Sends the three-way patch, again when the object changed meanwhile.
@@ -160,21 +149,19 @@ async fn patched(
     let resource = &target.resource;
     let query = write_query(args, dry, CLIENT_SIDE_MANAGER)?;
     for attempt in 0.. {
-        let (patch, content_type) = patch_for(resource, wanted, &current);
-        if patch.as_object().is_some_and(json::Map::is_empty) {
+        let patch = patch_for(resource, wanted, &current);
+        if patch.is_empty() {
             return Ok((current, false));
         }
         if dry == DryRun::Client {
-            let patched = match schema_of(resource) {
-                Some(schema) => {
-                    api::patch::strategic::apply(current, &patch, &schema).map_err(|s| anyhow!(s.message))?
-                }
-                None => api::patch::merge::apply(current, &patch),
-            };
-            return Ok((patched, true));
+            return Ok((patch.result(current).map_err(|status| anyhow!(status.message))?, true));
         }
         let before = resource_version(&current);
-        match session.patch(&query.on(&target.path()), content_type, &patch).await {
+        // A conflict over the version that we named ourselves is no reason to delete the object.
+        let is_unpatchable = |error: &anyhow::Error| {
+            has_reason(error, "Invalid") || (has_reason(error, "Conflict") && !patch.needs_version())
+        };
+        match session.patch(&query.on(&target.path()), patch.content_type(), &patch.body_for(&current)).await {
             Ok(object) => {
                 let is_changed = resource_version(&object) != before || dry == DryRun::Server;
                 return Ok((object, is_changed));
@@ -182,8 +169,8 @@ async fn patched(
             Err(error) if has_reason(&error, "Conflict") && attempt < RETRIES => {
                 current = target.get(session).await?;
             }
-            Err(error) if args.on("force") && (has_reason(&error, "Invalid") || has_reason(&error, "Conflict")) => {
-                return super::delete::and_create_again(session, args, target, wanted).await.map(|o| (o, true));
+            Err(error) if args.on("force") && is_unpatchable(&error) => {
+                return recreate::run(session, args, target, wanted, &current).await.map(|object| (object, true));
             }
             Err(error) if has_reason(&error, "RequestEntityTooLarge") => {
                 return Err(error.context(format!("error when patching {source:?}")));

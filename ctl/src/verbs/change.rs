@@ -1,12 +1,15 @@
 //! What verbs that change single fields share: read the object, change it, send the difference as a patch.
 
+use std::sync::Arc;
+
 use anyhow::{anyhow, bail};
 use json::Value;
 
+use super::apply::RETRIES;
 use super::create::write_query;
 use crate::Resource;
-use crate::apply::{merge, strategic};
-use crate::error::{Exit, Result, say};
+use crate::apply::{Patch, merge};
+use crate::error::{Exit, Result, has_reason, say};
 use crate::flags::Args;
 use crate::output::DryRun;
 use crate::session::{Query, Session};
@@ -25,12 +28,32 @@ pub(super) struct Changed {
     pub is_changed: bool,
 }
 
-/// The difference of two states of an object, and the content type of its form.
-pub(super) fn difference(resource: &Resource, from: &Value, to: &Value) -> (Value, &'static str) {
-    let gvk = api::Gvk::new(&resource.group, &resource.version, &resource.kind);
-    match api::builtin::schema_of_kind(&gvk) {
-        Some(schema) => (strategic::two_way(from, to, &schema), "application/strategic-merge-patch+json"),
-        None => (merge::two_way(from, to), "application/merge-patch+json"),
+/// The schema of a built-in kind.
+pub(super) fn schema_of(resource: &Resource) -> Option<Arc<api::Schema>> {
+    api::builtin::schema_of_kind(&api::Gvk::new(&resource.group, &resource.version, &resource.kind))
+}
+
+/// The difference of two states of an object.
+pub(super) fn difference(resource: &Resource, from: &Value, to: &Value) -> Patch {
+    Patch::two_way(schema_of(resource), from, to)
+}
+
+/// Sends a patch that was computed from `before` to the object at `path`.
+///
+/// # Errors
+/// A conflict, if the patch replaces whole lists and someone has changed one of its fields since `before`.
+pub(super) async fn send(session: &Session, path: &str, query: &Query, patch: &Patch, before: &Value) -> Result<Value> {
+    let (mut body, mut retries) = (patch.body_for(before), 0..RETRIES);
+    loop {
+        let error = match session.patch(&query.on(path), patch.content_type(), &body).await {
+            Err(error) if patch.needs_version() && has_reason(&error, "Conflict") && retries.next().is_some() => error,
+            done => return done,
+        };
+        let current = session.get(path).await?;
+        if !merge::agree(&patch.body, before, &current) {
+            return Err(error);
+        }
+        body = patch.body_for(&current);
     }
 }
 
@@ -71,12 +94,12 @@ pub(super) async fn change(
     if dry == DryRun::Client || is_local {
         return Ok(Changed { object: after, is_changed: true });
     }
-    let (patch, content_type) = difference(&target.resource, &before, &after);
+    let patch = difference(&target.resource, &before, &after);
     let query = match args.has("validate") {
         true => write_query(args, dry, manager)?,
         false => dry.query(Query::new().with("fieldManager", args.get("field-manager").unwrap_or(manager))),
     };
-    let object = session.patch(&query.on(&target.path()), content_type, &patch).await?;
+    let object = send(session, &target.path(), &query, &patch, &before).await?;
     Ok(Changed { object, is_changed: true })
 }
 

@@ -39,7 +39,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     if targets.is_empty() {
         return output::line("No resources found");
     }
-    if args.on("force") && args.whole_seconds("grace-period")?.unwrap_or(0) == 0 {
+    if args.on("force") {
         eprintln!(
             "Warning: Immediate deletion does not wait for confirmation that the running resource has been \
              terminated. The \
@@ -117,11 +117,12 @@ fn confirm(targets: &[Target]) -> Result<bool> {
 
 /// `DeleteOptions` as the flags say.
 fn options(args: &Args) -> Result<Value> {
-    let grace = match (args.whole_seconds("grace-period")?, args.on("now"), args.on("force")) {
+    // A negative period stands for none.
+    let period = args.whole_seconds("grace-period")?.filter(|seconds| *seconds >= 0);
+    let grace = match (period, args.on("now"), args.on("force")) {
         (Some(_), true, _) => bail!("--now and --grace-period cannot be specified together"),
         (Some(0), _, false) => Some(1),
-        (Some(seconds), ..) if seconds < 0 => None,
-        (Some(seconds), _, true) if seconds > 0 => {
+        (Some(1..), _, true) | (None, true, true) => {
             bail!("--force and --grace-period greater than 0 cannot be specified together")
         }
         (Some(seconds), ..) => Some(seconds),

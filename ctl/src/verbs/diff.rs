@@ -97,8 +97,8 @@ async fn after(session: &Session, args: &Args, target: &Target, before: Option<&
             super::create::send(session, &uri, &apply::without_nulls(wanted)).await
         }
         Some(before) => {
-            let (patch, content_type) = patch_for(&target.resource, &wanted, before);
-            session.patch(&query.on(&target.path()), content_type, &patch).await
+            let patch = patch_for(&target.resource, &wanted, before);
+            session.patch(&query.on(&target.path()), patch.content_type(), &patch.body).await
         }
     }
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context as _, anyhow, bail};
 use json::Value;
 
-use super::change::difference;
+use super::change::{self, difference};
 use super::create::write_query;
 use crate::Target;
 use crate::apply;
@@ -158,12 +158,12 @@ async fn send(
     if args.on("save-config") {
         after = apply::with_memory(&after);
     }
-    let (patch, content_type) = difference(&target.resource, before, &after);
+    let patch = difference(&target.resource, before, &after);
     if args.on("output-patch") {
-        output::line(format!("Patch: {patch}"))?;
+        output::line(format!("Patch: {}", patch.body))?;
     }
     let query = write_query(args, DryRun::No, "kubectl-edit")?;
-    session.patch(&query.on(path), content_type, &patch).await.map(Some)
+    change::send(session, path, &query, &patch, before).await.map(Some)
 }
 
 /// Runs $KUBE_EDITOR or $EDITOR, which may have words of their own, or vi.

@@ -133,8 +133,8 @@ impl Enlargement<'_> {
         let (query, content_type, patch) = if self.args.on("server-side") {
             (server_side::query(self.args, DryRun::Server)?, server_side::APPLY, manifest)
         } else {
-            let (patch, content_type) = patch_for(&self.target.resource, &with_memory(&manifest), &self.live);
-            (write_query(self.args, DryRun::Server, CLIENT_SIDE_MANAGER)?, content_type, patch)
+            let patch = patch_for(&self.target.resource, &with_memory(&manifest), &self.live);
+            (write_query(self.args, DryRun::Server, CLIENT_SIDE_MANAGER)?, patch.content_type(), patch.body)
         };
         match self.session.patch(&query.on(&self.target.path()), content_type, &patch).await {
             Err(error) if has_reason(&error, "Conflict") && self.args.on("server-side") => {

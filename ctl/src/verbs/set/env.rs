@@ -73,7 +73,8 @@ pub(crate) async fn run(args: &Args) -> Result<()> {
 fn apply(env: &mut Vec<Value>, change: &Change, overwrites: bool) -> Result<()> {
     match change {
         Change::Remove(name) => env.retain(|variable| name_of(variable) != name),
-        Change::Set(new) => match env.iter_mut().find(|variable| name_of(variable) == name_of(new)) {
+        // Of several variables with one name, the last takes effect.
+        Change::Set(new) => match env.iter_mut().rfind(|variable| name_of(variable) == name_of(new)) {
             Some(old) if !overwrites && old != new => {
                 bail!("'{}' already has a value, and --overwrite is false", name_of(new))
             }
