@@ -9,7 +9,7 @@ use client::{Api, Informer};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::PostParams;
-use kube::{Client, ResourceExt};
+use kube::{Client, Resource, ResourceExt};
 use tokio::sync::watch;
 
 use crate::model::{NodeInfo, PodInfo};
@@ -95,8 +95,7 @@ impl Storage {
         let mut changed = self.changed.subscribe();
         let mut given = Vec::with_capacity(choices.len());
         for choice in choices {
-            let asked = self.give(client, choice, node).await?;
-            given.push((&*choice.claim, asked));
+            given.push((choice, self.give(client, choice, node).await?));
         }
         let all_bound = async {
             loop {
@@ -113,23 +112,29 @@ impl Storage {
         }
     }
 
-    fn are_bound(&self, given: &[(&PersistentVolumeClaim, Option<u64>)], node: &NodeInfo) -> anyhow::Result<bool> {
-        for (claim, asked) in given {
+    fn are_bound(&self, given: &[(&Choice, Option<u64>)], node: &NodeInfo) -> anyhow::Result<bool> {
+        for (Choice { claim, volume: chosen }, written) in given {
             let now = self.claims.get(&claim.namespace().unwrap_or_default(), &claim.name_any());
             let volume = now.as_ref().and_then(|now| self.volumes.get("", volumes::volume_name(now)));
-            if !is_bound(claim, now.as_deref(), *asked, &node.name)? || !is_reachable(volume.as_deref(), node)? {
+            if !is_bound(claim, now.as_deref(), written.filter(|_| chosen.is_none()), &node.name)? {
+                if let Some(chosen) = chosen {
+                    check_reserved(chosen, self.volumes.get("", &chosen.name_any()).as_deref(), *written, claim)?;
+                }
+                return Ok(false);
+            }
+            if !is_reachable(volume.as_deref(), node)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Returns the version of the claim that asks for a volume on the node, when one is to be made.
+    /// Returns the version of the object that shows the choice: the chosen volume, or the claim if one is to be made.
     async fn give(&self, client: &Client, choice: &Choice, node: &str) -> anyhow::Result<Option<u64>> {
         let claim = &choice.claim;
         let Some(volume) = &choice.volume else {
             if claim.annotations().get(SELECTED_NODE).is_some_and(|selected| selected == node) {
-                return Ok(version(claim));
+                return Ok(version(&**claim));
             }
             let mut fresh = (**claim).clone();
             fresh.annotations_mut().insert(SELECTED_NODE.to_owned(), node.to_owned());
@@ -140,7 +145,7 @@ impl Storage {
             return Ok(version(&written));
         };
         if volumes::is_of(volume, claim) {
-            return Ok(None);
+            return Ok(version(&**volume));
         }
         let mut fresh = PersistentVolume::clone(volume);
         fresh.annotations_mut().insert(BOUND_BY_CONTROLLER.to_owned(), "yes".to_owned());
@@ -148,14 +153,30 @@ impl Storage {
         fresh.spec.get_or_insert_default().claim_ref = Some(reference);
         let api: Api<PersistentVolume> = Api::all(client.clone());
         let written = api.replace(&volume.name_any(), &PostParams::default(), &fresh).await;
-        written.with_context(|| format!("binding volumes: volume {}", volume.name_any()))?;
-        Ok(None)
+        Ok(version(&written.with_context(|| format!("binding volumes: volume {}", volume.name_any()))?))
     }
 }
 
 /// Versions of one kind can be compared since Kubernetes 1.35 (KEP-5504).
-fn version(claim: &PersistentVolumeClaim) -> Option<u64> {
-    claim.metadata.resource_version.as_deref()?.parse().ok()
+fn version(object: &impl Resource) -> Option<u64> {
+    object.meta().resource_version.as_deref()?.parse().ok()
+}
+
+/// Fails if the claim can no longer get the `chosen` volume, which was reserved for it at the version `written`.
+fn check_reserved(
+    chosen: &PersistentVolume,
+    now: Option<&PersistentVolume>,
+    written: Option<u64>,
+    claim: &PersistentVolumeClaim,
+) -> anyhow::Result<()> {
+    let name = chosen.name_any();
+    let Some(now) = now.filter(|now| now.metadata.deletion_timestamp.is_none()) else {
+        bail!("binding volumes: persistentvolume {name:?} was deleted");
+    };
+    if version(now) >= written && !volumes::is_of(now, claim) {
+        bail!("binding volumes: ClaimRef got reset for pv {name:?}");
+    }
+    Ok(())
 }
 
 /// Whether a claim is bound by `now`; `asked` is the version that asked for a volume on the node.
@@ -215,6 +236,27 @@ mod tests {
         assert!(!is_reachable(None, &near).unwrap());
         assert!(is_reachable(Some(&volume), &near).unwrap());
         assert!(is_reachable(Some(&volume), &far).unwrap_err().to_string().contains("doesn't match node \"n2\""));
+    }
+
+    #[test]
+    fn a_volume_that_is_taken_from_its_claim_is_not_waited_for() {
+        let claim = serde_json::from_value(json!({"metadata": {"name": "c", "uid": "u"}})).unwrap();
+        let volume = |version: &str, owner: Option<&str>, deleted: Option<&str>| -> PersistentVolume {
+            let metadata = json!({"name": "pv", "resourceVersion": version, "deletionTimestamp": deleted});
+            let spec = json!({"claimRef": owner.map(|uid| json!({"name": "c", "uid": uid}))});
+            serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+        };
+        let chosen = volume("4", None, None);
+        for (now, is_awaited) in [
+            (Some(chosen.clone()), true),
+            (Some(volume("5", Some("u"), None)), true),
+            (Some(volume("6", None, None)), false),
+            (Some(volume("6", Some("other"), None)), false),
+            (Some(volume("6", Some("u"), Some("2026-01-01T00:00:00Z"))), false),
+            (None, false),
+        ] {
+            assert_eq!(check_reserved(&chosen, now.as_ref(), Some(5), &claim).is_ok(), is_awaited, "{now:?}");
+        }
     }
 
     #[test]

@@ -119,8 +119,10 @@ fn modes(list: Option<&Vec<String>>) -> &[String] {
     list.map_or(&[], Vec::as_slice)
 }
 
-fn modes_of_volume(volume: &PersistentVolume) -> &[String] {
-    modes(volume.spec.as_ref().and_then(|spec| spec.access_modes.as_ref()))
+/// A mode that is listed twice counts once.
+fn count_modes(volume: &PersistentVolume) -> usize {
+    let all = modes(volume.spec.as_ref().and_then(|spec| spec.access_modes.as_ref()));
+    all.iter().collect::<std::collections::BTreeSet<_>>().len()
 }
 
 fn requested(claim: &PersistentVolumeClaim) -> Terms<'_> {
@@ -175,9 +177,11 @@ fn is_selected(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool
     selector.is_none() || selects(selector, volume.labels())
 }
 
-/// The best volume for a claim: one that is promised to it, or else of those with the fewest access modes the smallest.
-/// `reaches` says whether a volume can be had on the node that is looked at. Without a node a claim that waits for its
-/// first consumer (`waits`) gets only what is promised to it.
+/// The best volume for a claim: one that is reserved for it, or else a free one.
+///
+/// The scheduler passes `reaches`, which says whether a node can use a volume, and gets the smallest. The volume
+/// controller gets the smallest of those with the fewest access modes, and for a claim that `waits` for its first
+/// consumer only a reserved one. Upstream's two components differ in the same way.
 pub fn best<'v>(
     claim: &PersistentVolumeClaim,
     volumes: &'v [Arc<PersistentVolume>],
@@ -185,27 +189,27 @@ pub fn best<'v>(
     waits: bool,
 ) -> Option<&'v Arc<PersistentVolume>> {
     let wanted = requested(claim);
-    let could_be = |volume: &PersistentVolume| {
-        volume.meta().deletion_timestamp.is_none() && mismatch_in_any_class(&wanted, &offered(volume)).is_none()
-    };
     let is_near = |volume: &PersistentVolume| reaches.is_none_or(|reaches| reaches(volume));
-    if let Some(promised) = volumes.iter().find(|volume| is_of(volume, claim) && could_be(volume)) {
-        return is_near(promised).then_some(promised);
+    let present = volumes.iter().filter(|volume| volume.metadata.deletion_timestamp.is_none());
+    let fits = |volume: &PersistentVolume| mismatch_in_any_class(&wanted, &offered(volume)).is_none();
+    let reserved = present.clone().filter(|volume| is_of(volume, claim) && fits(volume));
+    // The controller binds a reserved volume without the scheduler, so both must choose the same.
+    if let Some(reserved) = reserved.min_by_key(|volume| (count_modes(volume), capacity(volume), volume.name_any())) {
+        return is_near(reserved).then_some(reserved);
     }
     if reaches.is_none() && waits {
         return None;
     }
-    let free = volumes.iter().filter(|volume| {
+    let free = present.filter(|volume| {
         claimant(volume).is_none()
             && volume.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Available"))
-            && volume.metadata.deletion_timestamp.is_none()
             && mismatch(&wanted, &offered(volume)).is_none()
             && is_selected(volume, claim)
             && is_near(volume)
     });
-    free.min_by(|a, b| {
-        let rank = |volume: &PersistentVolume| modes_of_volume(volume).len();
-        rank(a).cmp(&rank(b)).then_with(|| capacity(a).cmp(&capacity(b))).then_with(|| a.name_any().cmp(&b.name_any()))
+    free.min_by_key(|volume| {
+        let modes = count_modes(volume);
+        (reaches.is_none().then_some(modes), capacity(volume), modes, volume.name_any())
     })
 }
 
@@ -284,6 +288,25 @@ mod tests {
         let promised = [volume("far", "1Gi", json!({"spec": {"claimRef": {"name": "c", "namespace": "ns"}}}))];
         assert_eq!(name(best(&claim(json!({})), &promised, None, true)).as_deref(), Some("far"));
         assert_eq!(name(best(&claim(json!({})), &promised, Some(&reaches), true)), None);
+    }
+
+    #[test]
+    fn access_modes_outrank_size_only_in_the_controller() {
+        let with = |name: &str, size: &str, second: &str, claim_ref: Value| {
+            let spec = json!({"accessModes": ["ReadWriteOnce", second], "claimRef": claim_ref});
+            volume(name, size, json!({"spec": spec}))
+        };
+        let reserved = json!({"name": "c", "namespace": "ns"});
+        for (claim_ref, expected) in [(Value::Null, ["repeats", "small"]), (reserved, ["repeats", "repeats"])] {
+            let volumes = [
+                with("small", "10Gi", "ReadOnlyMany", claim_ref.clone()),
+                with("repeats", "50Gi", "ReadWriteOnce", claim_ref),
+                volume("large", "100Gi", json!({})),
+            ];
+            let claim = claim(json!({}));
+            let found = [best(&claim, &volumes, None, false), best(&claim, &volumes, Some(&|_| true), true)];
+            assert_eq!(found.map(|volume| volume.unwrap().name_any()), expected);
+        }
     }
 
     #[test]
