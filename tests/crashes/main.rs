@@ -6,6 +6,7 @@
 
 mod api;
 mod etcd;
+mod histories;
 mod ledger;
 mod scaler;
 mod watcher;

@@ -161,7 +161,7 @@ impl Caches {
             progress_notify: true,
         };
         // Fused, because `Feed::take_in` may consume the end of the stream before `Feed::run` polls it again.
-        Ok(self.kv.watch(request).await?.fuse().boxed())
+        Ok(super::lag::for_tests(self.kv.watch(request).await?).fuse().boxed())
     }
 
     /// The cache of a resource in storage form, if it is known.

@@ -13,6 +13,7 @@ pub mod forms;
 pub mod gap;
 pub mod hints;
 pub mod history;
+mod lag;
 pub mod load;
 mod pinning;
 pub mod progress;

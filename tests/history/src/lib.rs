@@ -5,6 +5,7 @@
 //! is made, so that ours and etcd can be asked the same, in simulation or as processes.
 
 mod answers;
+pub mod api;
 mod choices;
 mod compaction;
 mod describe;

@@ -3,10 +3,10 @@
 pub mod access;
 pub mod daemon;
 pub mod https;
-mod pki;
+pub mod pki;
 mod programs;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use tempfile::TempDir;
@@ -84,28 +84,13 @@ impl Reference {
     /// Starts only etcd and the API server, and returns when `/readyz` succeeds.
     pub fn start_api(&mut self) -> Result<()> {
         self.servers.push(Daemon::etcd(&self.network, &self.programs.etcd, self.home.path())?);
-        let flags = [
-            format!("--etcd-servers={ETCD_URL}"),
-            "--bind-address=127.0.0.1".to_owned(),
-            format!("--advertise-address={}", self.network.ip),
-            "--service-cluster-ip-range=10.96.0.0/12".to_owned(),
-            "--authorization-mode=Node,RBAC".to_owned(),
-            "--enable-admission-plugins=NodeRestriction".to_owned(),
-            "--allow-privileged=true".to_owned(),
-            format!("--feature-gates=WatchList={}", self.programs.has_watch_list),
-            format!("--service-account-issuer={SERVER_URL}"),
-            self.file_flag("service-account-key-file", "accounts.pub"),
-            self.file_flag("service-account-signing-key-file", "accounts.key"),
-            self.file_flag("client-ca-file", "ca.crt"),
-            self.file_flag("tls-cert-file", "server.crt"),
-            self.file_flag("tls-private-key-file", "server.key"),
-        ];
+        let flags = api_server_flags(&self.programs, self.home.path(), "127.0.0.1", &self.network.ip);
         self.servers.push(Daemon::start(&self.network, &self.programs.api_server, &flags, self.home.path())?);
         self.wait_for_path("/readyz")
     }
 
     fn file_flag(&self, flag: &str, file: &str) -> String {
-        format!("--{flag}={}", self.home.path().join(file).display())
+        file_flag(self.home.path(), flag, file)
     }
 
     /// Fails with the end of its log if one of the programs has exited.
@@ -118,4 +103,28 @@ impl Reference {
         let check = || self.servers.iter_mut().chain(&mut self.controllers).try_for_each(Daemon::check_running);
         access::block_on(&self.network, async || access::wait_for_path(&kubeconfig, path, check).await)
     }
+}
+
+/// The flags of an API server on [`ETCD_URL`], with the files that [`pki::write`] has put into `home`.
+pub fn api_server_flags(programs: &Programs, home: &Path, bind_address: &str, advertise_address: &str) -> Vec<String> {
+    vec![
+        format!("--etcd-servers={ETCD_URL}"),
+        format!("--bind-address={bind_address}"),
+        format!("--advertise-address={advertise_address}"),
+        "--service-cluster-ip-range=10.96.0.0/12".to_owned(),
+        "--authorization-mode=Node,RBAC".to_owned(),
+        "--enable-admission-plugins=NodeRestriction".to_owned(),
+        "--allow-privileged=true".to_owned(),
+        format!("--feature-gates=WatchList={}", programs.has_watch_list),
+        format!("--service-account-issuer={SERVER_URL}"),
+        file_flag(home, "service-account-key-file", "accounts.pub"),
+        file_flag(home, "service-account-signing-key-file", "accounts.key"),
+        file_flag(home, "client-ca-file", "ca.crt"),
+        file_flag(home, "tls-cert-file", "server.crt"),
+        file_flag(home, "tls-private-key-file", "server.key"),
+    ]
+}
+
+fn file_flag(home: &Path, flag: &str, file: &str) -> String {
+    format!("--{flag}={}", home.join(file).display())
 }
