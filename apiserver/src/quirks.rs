@@ -75,6 +75,9 @@ const RETURNED_WHEN_DELETED: &[(&str, &str)] = &[
 /// Resources whose dependents stay unless the caller says otherwise.
 const ORPHANS_BY_DEFAULT: &[(&str, &str)] = &[("", "replicationcontrollers"), ("batch", "jobs")];
 
+/// Resources that the garbage collector does not watch. Nothing would remove its finalizers from them.
+const WITHOUT_DEPENDENTS: &[(&str, &str)] = &[("", "events"), ("events.k8s.io", "events")];
+
 /// Resources of which a delete that does not say what becomes of dependents is warned of.
 const ORPHANING: &[(&str, &str, &str)] = &[(
     "batch",
@@ -154,4 +157,9 @@ pub fn returned_when_deleted(gvr: &Gvr) -> bool {
 
 pub fn orphans_by_default(gvr: &Gvr) -> bool {
     has(ORPHANS_BY_DEFAULT, gvr)
+}
+
+/// Whether a deletion ignores the propagation policy.
+pub fn has_no_dependents(gvr: &Gvr) -> bool {
+    has(WITHOUT_DEPENDENTS, gvr)
 }

@@ -12,19 +12,21 @@ use crate::http::{Response, negotiate};
 
 /// Answers an apply patch.
 pub async fn apply(call: &Call<'_>, body: &Bytes) -> Result<Response, Status> {
-    let config = read(call, body)?;
+    let stated = parse(call, body)?;
+    let is_named = !object::name(&stated).is_empty();
+    let config = for_path(call, stated)?;
     for _ in 1..update::ATTEMPTS {
-        match attempt(call, &config).await {
+        match attempt(call, &config, is_named).await {
             // Another client created the object first, so the next attempt updates it.
             Err(status) if status.is(Reason::AlreadyExists) => {}
             done => return done,
         }
     }
-    attempt(call, &config).await
+    attempt(call, &config, is_named).await
 }
 
-/// Updates the object, or creates it if there is none.
-async fn attempt(call: &Call<'_>, config: &Object) -> Result<Response, Status> {
+/// Updates the object, or creates it if there is none. Only then must the request body have named it.
+async fn attempt(call: &Call<'_>, config: &Object, is_named: bool) -> Result<Response, Status> {
     let change = |old: &Object| merged(call, Some(old), config);
     if update::current(call).await?.is_some() {
         match update::apply_change(call, "", &change, "PatchOptions").await {
@@ -42,6 +44,9 @@ async fn attempt(call: &Call<'_>, config: &Object) -> Result<Response, Status> {
         let why = format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
         return Err(Status::conflict(&call.row.gvr.group, &call.row.gvr.resource, call.name, &why));
     }
+    if !is_named {
+        update::check_name(call, &Object::new())?;
+    }
     call.may_create().await?;
     // Unlike a create, an apply may name a version of what is not there.
     object::metadata_mut(&mut new).remove("resourceVersion");
@@ -51,6 +56,10 @@ async fn attempt(call: &Call<'_>, config: &Object) -> Result<Response, Status> {
 
 /// The configuration, which must be for the path's object.
 pub fn read(call: &Call<'_>, body: &Bytes) -> Result<Object, Status> {
+    for_path(call, parse(call, body)?)
+}
+
+fn parse(call: &Call<'_>, body: &Bytes) -> Result<Object, Status> {
     let bad = |why: &str| Status::bad_request(format!("error decoding YAML: {why}"));
     let document = if negotiate::content_type(call.headers) == api::cbor::APPLY_TYPE {
         let value = api::cbor::decode(body).map_err(|error| bad(&error.to_string()))?;
@@ -58,7 +67,7 @@ pub fn read(call: &Call<'_>, body: &Bytes) -> Result<Object, Status> {
     } else {
         api::yaml::parse(body).map_err(|e| bad(&format!("error converting YAML to JSON: {e}")))?
     };
-    let mut config = match document.value {
+    let config = match document.value {
         Value::Object(config) => config,
         Value::Null => return Err(Status::bad_request("invalid object type: /, Kind=")),
         other => {
@@ -81,6 +90,11 @@ pub fn read(call: &Call<'_>, body: &Bytes) -> Result<Object, Status> {
             FieldValidation::Ignore => {}
         }
     }
+    Ok(config)
+}
+
+/// Gives the configuration the path's name if it has none, and checks its name and namespace.
+fn for_path(call: &Call<'_>, mut config: Object) -> Result<Object, Status> {
     if object::name(&config).is_empty() {
         object::metadata_mut(&mut config).insert("name", call.name.into());
     }

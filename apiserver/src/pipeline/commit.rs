@@ -219,3 +219,44 @@ pub async fn delete(
     server.visible(done.revision).await;
     Ok(Some(done.revision))
 }
+
+/// What a deletion has stored.
+pub enum Removal {
+    Marked(Arc<Cached>),
+    /// With the revision of the removal.
+    Removed(i64),
+    /// The same, but a competing deletion had stored an identical mark first. It is that one which has succeeded.
+    ForAnother(i64),
+}
+
+/// Writes a marked Pod as [`put`] does, and removes it in the next revision. Both transactions are sent at once, so
+/// that they share a sync. It stays marked if they arrive out of order, or another write comes between.
+pub async fn put_and_delete(call: &Call<'_>, marked: Prepared, expected: i64) -> Result<Option<Removal>, Status> {
+    let (server, row, key) = (call.server, call.row, &marked.key);
+    let txn = |compare, write| TxnRequest { compare: vec![compare], success: vec![write], failure: Vec::new() };
+    let is_marked = Compare { target: CompareTarget::Value(marked.value.clone()), ..compare(key, 0) };
+    let mark = txn(compare(key, expected), marked.put(0));
+    let remove = txn(is_marked, Op::Delete { start: key.clone(), end: Bytes::new(), prev_kv: false });
+    let began = Instant::now();
+    let (mark, remove) = futures::future::join(server.commit(mark), server.commit(remove)).await;
+    server.metrics.wrote(Write::Delete, began.elapsed());
+    if !mark.as_ref().is_ok_and(|done| done.succeeded) {
+        marked.give_up(server);
+    }
+    match (mark, remove) {
+        (Ok(done), Ok(removed)) if removed.succeeded => {
+            server.visible(removed.revision).await;
+            let removal = if done.succeeded { Removal::Removed } else { Removal::ForAnother };
+            Ok(Some(removal(removed.revision)))
+        }
+        // A full store still takes deletions, which are the way to make room.
+        (Err(store::Error::NoSpace), _) => {
+            Ok(delete(server, row, call.namespace, call.name, expected, &Along::default()).await?.map(Removal::Removed))
+        }
+        (Err(error), _) | (_, Err(error)) => Err(unavailable(error)),
+        (Ok(done), Ok(_)) if done.succeeded => {
+            committed(server, row, &marked, done.revision).await.map(|marked| Some(Removal::Marked(marked)))
+        }
+        (Ok(_), Ok(_)) => Ok(None),
+    }
+}

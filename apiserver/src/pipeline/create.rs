@@ -110,6 +110,10 @@ async fn place(
     version: i64,
     options: &Object,
 ) -> Result<Option<Arc<Cached>>, Status> {
+    if call.params.dry_run {
+        // No transaction checks the name, ports and quota that a dry run finds in the caches.
+        call.server.fresh_for_write().await?;
+    }
     let reserved = claims::reserve(call, &mut object, None).await?;
     prepare::validate(call, &object, None)?;
     let object = admission::validate(call, Write::create(options), object).await?;
@@ -133,6 +137,8 @@ async fn place(
     call.steps.done("stored");
     reserved.settle(&along);
     if stored.is_none() && along.overtaken().is_empty() {
+        // The error describes the object, and the client's next request may expect it in this server's cache.
+        call.server.fresh_for_write().await?;
         return Err(exists(call, &name, generated));
     }
     Ok(stored)

@@ -2,28 +2,26 @@
 
 use std::sync::Arc;
 
-use api::table::Grace;
 use api::{Object, Status, object};
-use apiserver_admission::Operation;
 use bytes::Bytes;
 use extension::Effect;
 use http::StatusCode;
 use json::{Value, json};
 
-use super::commit::{self, Prepared};
+use super::along::Along;
+use super::attempts::{self, Attempt};
+use super::commit::{self, Prepared, Removal};
+use super::deletion_plan::{Step, plan};
 use super::observe::Committed;
-use super::options::{DeleteOptions, Propagation};
-use super::update::{current, decoded, has_finalizers};
-use super::{Call, prepare, unreadable};
+use super::options::DeleteOptions;
+use super::update::decoded;
+use super::{Call, unreadable};
 use crate::admission::{self, builtin};
 use crate::allocate::claims;
 use crate::cache::Cached;
 use crate::conversion;
 use crate::http::{Response, response};
 use crate::quirks;
-
-const ORPHAN: &str = "orphan";
-const FOREGROUND: &str = "foregroundDeletion";
 
 /// What became of the object.
 pub enum Outcome {
@@ -82,66 +80,118 @@ pub async fn evict(call: &Call<'_>, asked: &DeleteOptions) -> Result<Outcome, St
 }
 
 async fn remove(call: &Call<'_>, asked: &DeleteOptions, is_eviction: bool) -> Result<Outcome, Status> {
-    let dry_run = call.params.dry_run || asked.is_dry_run();
-    let subresource = if is_eviction { "eviction" } else { "" };
-    for attempt in 0..admission::attempts(call, Operation::Delete) {
-        if attempt > 0 {
-            call.server.fresh_for_write().await?;
-        }
-        let Some(cached) = current(call).await? else {
-            let Some(object) = unreadable::find(call, call.name) else { return Err(call.not_found()) };
-            match unreadable::delete(call, asked, &object).await? {
-                Some(last) => return Ok(Outcome::Deleted(last)),
-                None => continue,
-            }
-        };
-        if asked.is_unsafe() {
-            let why = "unsafe deletion is not allowed because the object is decodable from storage";
-            return Err(Status::conflict(&call.row.gvr.group, &call.row.gvr.resource, call.name, why));
-        }
-        let old = decoded(call, &*conversion::entry(call, cached.clone()).await?)?;
-        // Each attempt is admitted: the write that came between may be one that protects the object.
-        if is_eviction {
-            builtin::delete(call, &old)?;
-        } else {
-            admission::delete(call, asked, &old).await?;
-        }
-        if call.row.resource.hooks.withhold.is_some() {
-            check_before_marking(call, asked, &old, &cached)?;
-        }
-        check_preconditions(call, asked, &old, &cached)?;
-        let (new, step) = plan(call, asked, &old)?;
-        match step {
-            Step::Nothing => return Ok(Outcome::Marked(cached)),
-            Step::Mark if dry_run => {
-                let prepared = Prepared::converted(call, new).await?;
-                return prepared.dry(call.server, call.row, cached.revision).map(Outcome::Marked);
-            }
-            Step::Mark => {
-                let prepared = Prepared::converted(call, new).await?;
-                if let Some(marked) = commit::put(call.server, call.row, prepared, cached.revision).await? {
-                    if !object::is_terminating(&old) {
-                        let write = Committed::put(call, Some(&cached), &marked);
-                        Committed { effect: Effect::Terminating, subresource, ..write }.report(call);
-                    }
-                    return Ok(Outcome::Marked(marked));
-                }
-            }
-            Step::Remove if dry_run => return Ok(Outcome::Deleted(new)),
-            Step::Remove => {
-                let (along, version) = (claims::released(call, &old).await, cached.revision);
-                let gone = commit::delete(call.server, call.row, call.namespace, call.name, version, &along).await?;
-                if let Some(revision) = gone {
-                    let effect = if object::is_terminating(&old) { Effect::Finalized } else { Effect::Deleted };
-                    Committed { subresource, ..Committed::removal(call, effect, Some(&cached), revision) }.report(call);
-                    let mut last = new;
-                    object::metadata_mut(&mut last).insert("resourceVersion", Value::from(revision.to_string()));
-                    return Ok(Outcome::Deleted(last));
-                }
-            }
-        }
+    match attempts::run(call, call.row, call.name, |cached| attempt(call, asked, is_eviction, cached)).await? {
+        Progress::Done(outcome) => Ok(outcome),
+        Progress::Due(last) => Box::pin(finish(call, last)).await.map(Outcome::Deleted),
     }
-    Err(Status::modified(&call.row.gvr.group, &call.row.gvr.resource, call.name))
+}
+
+/// How far an attempt got.
+enum Progress {
+    Done(Outcome),
+    /// The object is marked like this, and must still be removed.
+    Due(Object),
+}
+
+async fn attempt(
+    call: &Call<'_>,
+    asked: &DeleteOptions,
+    is_eviction: bool,
+    cached: Option<Arc<Cached>>,
+) -> Result<Attempt<Progress>, Status> {
+    let Some(cached) = cached else {
+        let Some(object) = unreadable::find(call, call.name) else { return Err(call.not_found()) };
+        let last = unreadable::delete(call, asked, &object).await;
+        return Ok(Attempt::Sent(last.map(|last| last.map(|last| Progress::Done(Outcome::Deleted(last))))));
+    };
+    if asked.is_unsafe() {
+        let why = "unsafe deletion is not allowed because the object is decodable from storage";
+        return Err(Status::conflict(&call.row.gvr.group, &call.row.gvr.resource, call.name, why));
+    }
+    let old = decoded(call, &*conversion::entry(call, cached.clone()).await?)?;
+    if call.row.resource.hooks.withhold.is_some() {
+        check_before_marking(call, asked, &old, &cached)?;
+    }
+    check_preconditions(call, asked, &old, &cached)?;
+    // Each attempt is admitted: the write that came between may be one that protects the object.
+    if is_eviction {
+        builtin::delete(call, &old)?;
+    } else {
+        admission::delete(call, asked, &old).await?;
+    }
+    let (new, step) = plan(call, asked, &old)?;
+    let (server, row, dry_run) = (call.server, call.row, call.params.dry_run || asked.is_dry_run());
+    let unwritten = |outcome| Ok(Attempt::Unwritten(Progress::Done(outcome)));
+    let written = match step {
+        Step::Nothing => return unwritten(Outcome::Marked(cached)),
+        Step::Mark if dry_run => {
+            let prepared = Prepared::converted(call, new).await?;
+            return unwritten(Outcome::Marked(prepared.dry(server, row, cached.revision)?));
+        }
+        _ if dry_run => return unwritten(Outcome::Deleted(new)),
+        Step::Mark => {
+            let prepared = Prepared::converted(call, new.clone()).await?;
+            commit::put(server, row, prepared, cached.revision).await.map(|marked| marked.map(Removal::Marked))
+        }
+        Step::MarkAndRemove => {
+            commit::put_and_delete(call, Prepared::converted(call, new.clone()).await?, cached.revision).await
+        }
+        Step::Remove => {
+            let along = claims::released(call, &old).await;
+            let gone = commit::delete(server, row, call.namespace, call.name, cached.revision, &along).await;
+            gone.map(|gone| gone.map(Removal::Removed))
+        }
+    };
+    let subresource = if is_eviction { "eviction" } else { "" };
+    let report = |written| match written {
+        Removal::Marked(marked) => {
+            if !object::is_terminating(&old) {
+                let write = Committed::put(call, Some(&cached), &marked);
+                Committed { effect: Effect::Terminating, subresource, ..write }.report(call);
+            }
+            Some(match step {
+                Step::Mark => Progress::Done(Outcome::Marked(marked)),
+                _ => Progress::Due(at_revision(new, marked.revision)),
+            })
+        }
+        Removal::Removed(revision) => {
+            let effect = if object::is_terminating(&old) { Effect::Finalized } else { Effect::Deleted };
+            Committed { subresource, ..Committed::removal(call, effect, Some(&cached), revision) }.report(call);
+            Some(Progress::Done(Outcome::Deleted(at_revision(new, revision))))
+        }
+        Removal::ForAnother(revision) => {
+            Committed::removal(call, Effect::Finalized, Some(&cached), revision).report(call);
+            None
+        }
+    };
+    Ok(Attempt::Sent(written.map(|written| written.and_then(report))))
+}
+
+/// Removes the object that this request has marked, whatever was written to it since. A successor of the same name
+/// stays. Returns its last state.
+async fn finish(call: &Call<'_>, last: Object) -> Result<Object, Status> {
+    let marked = &last;
+    let removed = attempts::run(call, call.row, call.name, |cached| async move {
+        let Some(cached) = cached else { return Ok(Attempt::Unwritten(None)) };
+        if object::uid(&decoded(call, &cached)?) != object::uid(marked) {
+            return Ok(Attempt::Unwritten(None));
+        }
+        let along = Along::default();
+        let gone = commit::delete(call.server, call.row, call.namespace, call.name, cached.revision, &along).await;
+        if let Ok(Some(revision)) = gone {
+            Committed::removal(call, Effect::Finalized, Some(&cached), revision).report(call);
+        }
+        Ok(Attempt::Sent(gone.map(|gone| gone.map(Some))))
+    });
+    Ok(match removed.await? {
+        Some(revision) => at_revision(last, revision),
+        None => last,
+    })
+}
+
+fn at_revision(mut object: Object, revision: i64) -> Object {
+    object::metadata_mut(&mut object).insert("resourceVersion", Value::from(revision.to_string()));
+    object
 }
 
 /// Fails with a conflict if the object does not have the UID and resource version that the request requires.
@@ -187,173 +237,4 @@ fn check_before_marking(call: &Call<'_>, asked: &DeleteOptions, old: &Object, ca
         }
     }
     Ok(())
-}
-
-/// What to do with an object that is to be deleted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
-    /// It is already on its way.
-    Nothing,
-    /// Store it with deletionTimestamp and finalizers.
-    Mark,
-    Remove,
-}
-
-fn plan(call: &Call<'_>, asked: &DeleteOptions, old: &Object) -> Result<(Object, Step), Status> {
-    let mut new = old.clone();
-    if let Some(withhold) = call.row.resource.hooks.withhold {
-        let has_content = has_content(old);
-        if !object::is_terminating(old) {
-            withhold(&mut new, prepare::now());
-            if has_content {
-                settle_finalizers(asked.propagation(), false, &mut new);
-            }
-            return Ok((new, Step::Mark));
-        }
-        if has_content {
-            return Ok((new, Step::Nothing));
-        }
-    }
-    let graceful = match grace(call, asked, &mut new, old)? {
-        Graceful::Pending => return Ok((new, Step::Nothing)),
-        Graceful::Seconds(seconds) => seconds > 0,
-        Graceful::No => false,
-    };
-    let finalizers_changed =
-        settle_finalizers(asked.propagation(), quirks::orphans_by_default(&call.row.gvr), &mut new);
-    if has_finalizers(&new) {
-        if !graceful && !object::is_terminating(&new) {
-            mark(&mut new, 0);
-        }
-        let step = if new == *old && !finalizers_changed { Step::Nothing } else { Step::Mark };
-        return Ok((new, step));
-    }
-    if graceful {
-        return Ok((new, Step::Mark));
-    }
-    Ok((new, Step::Remove))
-}
-
-/// Whether it is a namespace that is not empty yet, as its finalizers say.
-fn has_content(object: &Object) -> bool {
-    object::at(object, &["spec", "finalizers"]).and_then(Value::as_array).is_some_and(|f| !f.is_empty())
-}
-
-enum Graceful {
-    /// A grace period is running already, and is not shortened by this request.
-    Pending,
-    Seconds(i64),
-    No,
-}
-
-/// Marks the object for its grace period, as the kind says.
-fn grace(call: &Call<'_>, asked: &DeleteOptions, new: &mut Object, old: &Object) -> Result<Graceful, Status> {
-    let Some(hook) = call.row.resource.hooks.grace else { return Ok(Graceful::No) };
-    if object::is_terminating(old) {
-        let running = object::metadata(old).and_then(|m| m.get("deletionGracePeriodSeconds")).and_then(Value::as_i64);
-        return Ok(match (running, asked.grace_period_seconds) {
-            (None, _) => Graceful::No,
-            (Some(running), Some(wanted)) if wanted < running => {
-                let wanted = wanted.max(0);
-                let end = api::time::parse_rfc3339(object::meta_str(old, "deletionTimestamp")).unwrap_or(0);
-                mark_at(new, end.saturating_sub(running).saturating_add(wanted), wanted);
-                Graceful::Seconds(wanted)
-            }
-            (Some(_), _) => Graceful::Pending,
-        });
-    }
-    match hook(new, asked.grace_period_seconds)? {
-        Grace::Immediate => {
-            mark(new, 0);
-            Ok(Graceful::Seconds(0))
-        }
-        Grace::Seconds(seconds) => {
-            mark(new, seconds);
-            Ok(Graceful::Seconds(seconds))
-        }
-    }
-}
-
-/// Sets deletionTimestamp and grace period, and counts the generation.
-fn mark(object: &mut Object, seconds: i64) {
-    mark_at(object, prepare::now().saturating_add(seconds), seconds);
-    let metadata = object::metadata_mut(object);
-    if let Some(generation) = metadata.get("generation").and_then(Value::as_i64).filter(|g| *g > 0) {
-        metadata.insert("generation", Value::from(generation + 1));
-    }
-}
-
-fn mark_at(object: &mut Object, at: i64, seconds: i64) {
-    let metadata = object::metadata_mut(object);
-    metadata.insert("deletionTimestamp", Value::from(api::time::rfc3339(at)));
-    metadata.insert("deletionGracePeriodSeconds", Value::from(seconds));
-}
-
-/// Puts the garbage collector's finalizers in order; whether that changed them.
-fn settle_finalizers(asked: Option<Propagation>, orphans_by_default: bool, new: &mut Object) -> bool {
-    let before: Vec<String> = object::metadata(new)
-        .and_then(|m| m.get("finalizers"))
-        .and_then(Value::as_array)
-        .map(|f| f.iter().filter_map(Value::as_str).map(str::to_owned).collect())
-        .unwrap_or_default();
-    let had = |name: &str| before.iter().any(|f| f == name);
-    let orphan = match asked {
-        Some(propagation) => propagation == Propagation::Orphan,
-        None => had(ORPHAN) || (orphans_by_default && !had(FOREGROUND)),
-    };
-    let foreground = match asked {
-        Some(propagation) => propagation == Propagation::Foreground,
-        None => had(FOREGROUND) && !orphan,
-    };
-    let mut after: Vec<String> = before.iter().filter(|f| *f != ORPHAN && *f != FOREGROUND).cloned().collect();
-    if orphan {
-        after.push(ORPHAN.to_owned());
-    }
-    if foreground {
-        after.push(FOREGROUND.to_owned());
-    }
-    let sorted = |list: &[String]| {
-        let mut list = list.to_vec();
-        list.sort();
-        list
-    };
-    if sorted(&after) == sorted(&before) {
-        return false;
-    }
-    let metadata = object::metadata_mut(new);
-    if after.is_empty() {
-        metadata.remove("finalizers");
-    } else {
-        metadata.insert("finalizers", Value::from(after));
-    }
-    true
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn finalizers_follow_the_policy() {
-        use Propagation::{Background, Foreground, Orphan};
-        for (had, asked, default, expected) in [
-            (&[][..], None, false, &[][..]),
-            (&[], None, true, &["orphan"]),
-            (&[], Some(Foreground), false, &["foregroundDeletion"]),
-            (&["x"], Some(Orphan), false, &["x", "orphan"]),
-            (&["orphan", "x"], Some(Background), true, &["x"]),
-            (&["orphan"], None, false, &["orphan"]),
-            (&["foregroundDeletion"], None, true, &["foregroundDeletion"]),
-        ] {
-            let mut object = Object::new();
-            object::metadata_mut(&mut object).insert("finalizers", json!(had));
-            settle_finalizers(asked, default, &mut object);
-            let after: Vec<String> = object::metadata(&object)
-                .and_then(|m| m.get("finalizers"))
-                .map(|f| json::from_value(f.clone()).unwrap())
-                .unwrap_or_default();
-            assert_eq!(after, expected, "{had:?} {asked:?} {default}");
-        }
-    }
 }

@@ -266,7 +266,8 @@ async fn authenticate(
             let found = crate::legacy_tokens::track(server, warnings, |legacy| {
                 server.access.authenticator.authenticate(certificates, bearer.as_deref(), now, &**server, legacy)
             })
-            .await;
+            .await
+            .and_then(|found| found);
             let (login, path) = (&server.access.login, parts.uri.path());
             let found = match (found, bearer) {
                 // The admin path gives out the cluster's keys, so no external service may vouch for its user.

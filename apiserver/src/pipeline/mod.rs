@@ -5,6 +5,7 @@
 
 pub mod along;
 pub mod apply;
+pub mod attempts;
 pub mod beside;
 pub mod charge;
 pub mod collection;
@@ -12,6 +13,7 @@ pub mod commit;
 pub mod create;
 pub mod decode;
 pub mod delete;
+mod deletion_plan;
 pub mod entry;
 pub mod get;
 mod heartbeats;
@@ -34,6 +36,7 @@ pub mod table;
 pub mod templates;
 mod timestamps;
 pub mod trace;
+pub mod turns;
 mod unreadable;
 pub mod update;
 pub mod watch;

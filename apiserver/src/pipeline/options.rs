@@ -95,6 +95,15 @@ pub struct Preconditions {
     pub resource_version: Option<String>,
 }
 
+impl Preconditions {
+    /// The parameters `uid` and `resourceVersion`, if there is one.
+    fn in_query(params: &params::Params<'_>) -> Option<Self> {
+        let stated = |value: &str| (!value.is_empty()).then(|| value.to_owned());
+        let preconditions = Self { uid: stated(&params.uid), resource_version: stated(&params.resource_version) };
+        (preconditions != Self::default()).then_some(preconditions)
+    }
+}
+
 /// The option that deletes an object only if it is unreadable, and then without admission (KEP-3926).
 pub const UNSAFE_DELETION: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 
@@ -118,7 +127,7 @@ impl DeleteOptions {
             call.params.check(params::OF_DELETES)?;
             Self {
                 grace_period_seconds: call.params.grace_period_seconds,
-                preconditions: None,
+                preconditions: Preconditions::in_query(&call.params),
                 orphan_dependents: call.params.orphan_dependents,
                 propagation_policy: call.params.propagation_policy.as_ref().map(ToString::to_string),
                 dry_run: call.params.dry_runs.iter().map(ToString::to_string).collect(),

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use api::{FieldError, Gvk, Object, Path, Reason, Status, object, validate};
-use apiserver_admission::Operation;
 use bytes::Bytes;
 use extension::Effect;
 use http::StatusCode;
 use json::Value;
 
+use super::attempts::{self, Attempt};
 use super::commit::{self, Prepared};
+use super::deletion_plan::has_finalizers;
 use super::observe::Committed;
 use super::{Call, charge, decode, managed, options, prepare};
 use crate::admission::{self, Write};
@@ -21,7 +22,7 @@ use crate::http::Response;
 use crate::quirks;
 use crate::server::revocations;
 
-/// How often a write that names no resource version is tried anew when another write came between.
+/// How often a request starts again because its object was created, replaced or deleted in the meantime.
 pub const ATTEMPTS: usize = 12;
 
 /// Answers an update request.
@@ -100,12 +101,7 @@ pub fn check_name(call: &Call<'_>, object: &Object) -> Result<(), Status> {
 
 /// The cached object; the caches are brought up to date when it is not there.
 pub async fn current(call: &Call<'_>) -> Result<Option<Arc<Cached>>, Status> {
-    named(call, call.name).await
-}
-
-/// As [`current`], by another name than the request's.
-pub async fn named(call: &Call<'_>, name: &str) -> Result<Option<Arc<Cached>>, Status> {
-    let key = call.row.key(call.namespace, name);
+    let key = call.row.key(call.namespace, call.name);
     if let Some(found) = call.row.cache.get(&key) {
         return Ok(Some(found));
     }
@@ -127,7 +123,7 @@ pub fn decoded(call: &Call<'_>, cached: &Cached) -> Result<Object, Status> {
 /// Makes the new object from the stored one.
 pub type Change<'c> = dyn Fn(&Object) -> Result<Object, Status> + Send + Sync + 'c;
 
-/// Reads, changes, admits, validates and commits; anew when another write came between and no version was named.
+/// Reads, changes, admits, validates and commits. It retries after a competing write, unless a version is named.
 ///
 /// `asked` is the resource version that the caller names; a change that names another than the stored one is a 409.
 pub async fn apply_change(
@@ -137,39 +133,31 @@ pub async fn apply_change(
     kind: &str,
 ) -> Result<Arc<Cached>, Status> {
     let options = options::of(call, kind);
-    for _ in 0..admission::attempts(call, Operation::Update) {
-        let Some(cached) = current(call).await? else { return Err(call.not_found()) };
+    let options = &options;
+    let stored = attempts::run(call, call.row, call.name, |cached| async move {
+        let cached = cached.ok_or_else(|| call.not_found())?;
         if !matches!(asked, "" | "0") && asked != cached.revision.to_string() {
-            call.server.fresh_for_write().await?;
-            match current(call).await? {
-                None => return Err(call.not_found()),
-                Some(newer) if newer.revision.to_string() != asked => return Err(modified(call)),
-                Some(_) => continue,
-            }
+            return Err(modified(call));
         }
         let old = decoded(call, &*conversion::entry(call, cached.clone()).await?)?;
         let new = conversion::ownership::run(call, || change(&old)).await?;
-        if let Some(stored) = attempt(call, &cached, &old, new, &options).await? {
-            return conversion::written(call, stored).await;
-        }
-        // Another write came between; the next attempt must see it.
-        call.server.fresh_for_write().await?;
-    }
-    Err(modified(call))
+        attempt(call, &cached, &old, new, options).await
+    });
+    conversion::written(call, stored.await?).await
 }
 
 fn modified(call: &Call<'_>) -> Status {
     Status::modified(&call.row.gvr.group, &call.row.gvr.resource, call.name)
 }
 
-/// One attempt; `None` when another write came between.
+/// Admits, validates and commits `new` in the place of `cached`.
 async fn attempt(
     call: &Call<'_>,
     cached: &Arc<Cached>,
     old: &Object,
     mut new: Object,
     options: &Object,
-) -> Result<Option<Arc<Cached>>, Status> {
+) -> Result<Attempt<Arc<Cached>>, Status> {
     if call.verb == "update" {
         check_uid(call, &new, old)?;
     }
@@ -194,36 +182,38 @@ async fn attempt(
     super::timestamps::keep_if_unchanged(&mut new, old);
     prepare::validate(call, &new, Some(old))?;
     let new = admission::validate(call, Write::update(old, options), new).await?;
-    if new == *old && !cached.is_stale && convert::is_current(call.row, cached) {
-        return Ok(Some(cached.clone()));
+    let gone = goes_with_update(call, &new, old);
+    if !gone && new == *old && !cached.is_stale && convert::is_current(call.row, cached) {
+        return Ok(Attempt::Unwritten(cached.clone()));
     }
-    let gone = goes_with_update(&new, old);
     let demand = charge::demand(call, &new, Some(old));
     if call.params.dry_run {
         let prepared = Prepared::converted(call, new).await?;
         charge::check(call, demand.as_ref())?;
-        return prepared.dry(call.server, call.row, cached.revision).map(Some);
+        return prepared.dry(call.server, call.row, cached.revision).map(Attempt::Unwritten);
     }
     let new = if revocations::may_issue(call) { Box::pin(revocations::issue(call, old, new)).await? } else { new };
     if gone {
         let prepared = Prepared::converted(call, new).await?;
         let along = claims::released(call, old).await;
-        let deleted = commit::delete(call.server, call.row, call.namespace, call.name, cached.revision, &along).await?;
-        if let Some(revision) = deleted {
+        let deleted = commit::delete(call.server, call.row, call.namespace, call.name, cached.revision, &along).await;
+        let last = |revision| {
             Committed::removal(call, Effect::Finalized, Some(cached), revision).report(call);
-        }
-        return deleted.map(|revision| prepared.dry(call.server, call.row, revision)).transpose();
+            // With the last stored version, a watch that starts from the response still sees the deletion.
+            prepared.dry(call.server, call.row, cached.revision)
+        };
+        return Ok(Attempt::Sent(deleted.and_then(|deleted| deleted.map(last).transpose())));
     }
     let mut along = reserved.along(call, &new, Some(old)).await?;
     let prepared = Prepared::converted(call, new).await?;
     call.steps.done("admitted");
-    let stored = charge::put(call, prepared, cached.revision, demand, &mut along).await?;
+    let stored = charge::put(call, prepared, cached.revision, demand, &mut along).await;
     call.steps.done("stored");
-    reserved.settle(&along);
-    if let Some(stored) = &stored {
-        Committed::put(call, Some(cached), stored).report(call);
+    if let Ok(stored) = &stored {
+        reserved.settle(&along);
+        stored.iter().for_each(|stored| Committed::put(call, Some(cached), stored).report(call));
     }
-    Ok(stored)
+    Ok(Attempt::Sent(stored))
 }
 
 /// Some resources are not replaced by who has not seen what is there.
@@ -254,16 +244,10 @@ fn check_uid(call: &Call<'_>, new: &Object, old: &Object) -> Result<(), Status> 
 }
 
 /// Whether a terminating object goes with this update: its last finalizer was removed and nobody waits for its grace.
-fn goes_with_update(new: &Object, old: &Object) -> bool {
-    if !object::is_terminating(old) || has_finalizers(new) {
+pub fn goes_with_update(call: &Call<'_>, new: &Object, old: &Object) -> bool {
+    if !object::is_terminating(old) || has_finalizers(&call.row.resource, new) {
         return false;
     }
     let grace = object::metadata(new).and_then(|m| m.get("deletionGracePeriodSeconds")).and_then(Value::as_i64);
     grace.unwrap_or(0) == 0
-}
-
-/// Whether `metadata.finalizers` or, as namespaces have them, `spec.finalizers` are left.
-pub fn has_finalizers(object: &Object) -> bool {
-    let any = |path: &[&str]| object::at(object, path).and_then(Value::as_array).is_some_and(|f| !f.is_empty());
-    any(&["metadata", "finalizers"]) || any(&["spec", "finalizers"])
 }

@@ -66,7 +66,17 @@ impl State {
     }
 
     fn holds(&self, compare: &Compare) -> bool {
-        let found = self.keys.get(&compare.key);
+        if compare.end.is_empty() {
+            return Self::satisfies(compare, self.keys.get(&compare.key));
+        }
+        let mut keys = self.keys.range(compare.key.clone()..compare.end.clone()).peekable();
+        match keys.peek() {
+            None => Self::satisfies(compare, None),
+            Some(_) => keys.all(|(_, found)| Self::satisfies(compare, Some(found))),
+        }
+    }
+
+    fn satisfies(compare: &Compare, found: Option<&KeyValue>) -> bool {
         let order = match &compare.target {
             CompareTarget::ModRevision(v) => found.map_or(0, |k| k.mod_revision).cmp(v),
             CompareTarget::CreateRevision(v) => found.map_or(0, |k| k.create_revision).cmp(v),

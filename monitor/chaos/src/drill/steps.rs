@@ -310,13 +310,17 @@ fn restarts(pod: &Value) -> i64 {
     Pod::of(pod).status().container_statuses().iter().filter_map(|status| status.restart_count()).sum()
 }
 
-/// How a Pod ended, from its last state and the time until it was removed.
-fn termination(pod: Pod<'_>, until_removed: Duration) -> Termination {
+/// When a terminating Pod was deleted. The kubelet's final deletion overwrites that, so it needs an earlier state.
+fn deleted_at(pod: Pod<'_>) -> Option<i64> {
+    let deadline = api::time::parse_rfc3339(pod.metadata().deletion_timestamp()).ok()?;
+    Some(deadline.saturating_sub(pod.metadata().deletion_grace_period_seconds().unwrap_or(0)))
+}
+
+/// How a Pod ended, from its last state, the time of its deletion, and the time until it was removed.
+fn termination(pod: Pod<'_>, deleted: Option<i64>, until_removed: Duration) -> Termination {
     let ends = || pod.status().container_statuses().iter().map(|status| status.state().terminated());
     let time = |text: &str| api::time::parse_rfc3339(text).ok();
     // A busy node removes a Pod long after its containers have exited. Their times have whole seconds.
-    let grace_period = pod.metadata().deletion_grace_period_seconds().unwrap_or(0);
-    let deleted = time(pod.metadata().deletion_timestamp()).map(|deadline| deadline.saturating_sub(grace_period));
     let exited = ends().filter_map(|end| time(end.finished_at())).max();
     // A Pod behind a Service gets SIGTERM a second after its deletion.
     let was_at_once =
@@ -341,10 +345,12 @@ impl Watch {
     /// `began` is the time of the deletion.
     fn start(events: Option<watch::Watch<Watched>>, began: Instant) -> Self {
         Self(task::spawn(async move {
-            let mut events = events?;
+            let (mut events, mut deleted) = (events?, None);
             loop {
-                if let Event::Delete(pod) = events.next().await? {
-                    return Some(termination(Pod::of(&pod.value), began.elapsed()));
+                match events.next().await? {
+                    Event::Apply(pod) => deleted = deleted.or_else(|| deleted_at(Pod::of(&pod.value))),
+                    Event::Delete(pod) => return Some(termination(Pod::of(&pod.value), deleted, began.elapsed())),
+                    _ => {}
                 }
             }
         }))
