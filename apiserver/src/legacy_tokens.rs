@@ -24,7 +24,7 @@ use crate::server::Shared;
 
 const AUTO_GENERATED_WARNING: &str = "Use tokens from the TokenRequest API or manually created secret-based tokens \
     instead of auto-generated secret-based tokens.";
-/// The longest that authentication waits for the store, so that reads from the cache work without a quorum.
+/// The longest that authentication waits to write a label, so that reads from the cache work without a quorum.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between attempts to label one version of a Secret.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -64,13 +64,21 @@ impl Tracker {
 
 /// Runs `verify`, which checks a credential of any kind, and records the use if it is a token from a Secret.
 ///
-/// A token that does not match the cache is checked once more with a current cache, because another server may just
-/// have stored it.
-pub async fn track<T>(server: &Arc<Shared>, warnings: &mut Vec<String>, verify: impl Fn(&mut Lookup) -> T) -> T {
+/// A correctly signed token that does not match the cache is checked once more with a current cache, because another
+/// server may just have stored its ServiceAccount, Pod or Secret.
+///
+/// # Errors
+/// The store is unavailable, so it is unknown whether such a token is valid.
+pub async fn track<T>(
+    server: &Arc<Shared>,
+    warnings: &mut Vec<String>,
+    verify: impl Fn(&mut Lookup) -> T,
+) -> Result<T, Status> {
     let mut lookup = Lookup::None;
     let mut verified = verify(&mut lookup);
-    // Boxed, so that the futures of all other requests do not grow.
-    if matches!(lookup, Lookup::Unmatched) && server.settings.has_others && Box::pin(catch_up(server)).await {
+    if matches!(lookup, Lookup::Unmatched) {
+        // Boxed, so that the futures of all other requests do not grow.
+        Box::pin(server.fresh_for_write()).await?;
         verified = verify(&mut lookup);
     }
     if let Lookup::Matched(used) = lookup {
@@ -79,11 +87,7 @@ pub async fn track<T>(server: &Arc<Shared>, warnings: &mut Vec<String>, verify: 
         }
         Box::pin(record(server, used)).await;
     }
-    verified
-}
-
-async fn catch_up(server: &Shared) -> bool {
-    matches!(tokio::time::timeout(STORE_TIMEOUT, server.fresh()).await, Ok(Ok(())))
+    Ok(verified)
 }
 
 async fn record(server: &Arc<Shared>, used: Use) {

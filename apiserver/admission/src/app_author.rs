@@ -10,7 +10,8 @@ use views::core::v1::SecretReference;
 
 use crate::{Operation, Plugin, Request};
 
-const GROUP: &str = "delivery.coxswain.io";
+/// The API group of Apps.
+pub const GROUP: &str = "delivery.coxswain.io";
 const DEFAULT_ROLE: &str = "edit";
 
 views::view! {

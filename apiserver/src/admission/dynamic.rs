@@ -7,7 +7,7 @@ use apiserver_admission::config::DYNAMIC_PLUGINS;
 use apiserver_admission::{Operation, Pass, Request, Timed as _};
 use json::{Value, json};
 
-use super::{Reinvocation, Write, builtin, select};
+use super::{Reinvocation, Write, builtin, live_reads, select};
 use crate::metrics::Admissions;
 use crate::pipeline::options::DeleteOptions;
 use crate::pipeline::{Call, decode, prepare, update};
@@ -234,6 +234,9 @@ async fn round(
     if selected.webhooks && webhooks.begin(request.object.as_ref()) {
         Plugin::MutatingWebhook.timed(call, operation, dynamic.webhooks.mutate(call, request, webhooks)).await?;
         webhooks.end(request.object.as_ref());
+    }
+    if policies.has_changed() || webhooks.has_changed() {
+        live_reads::after_dynamic_change(call, request).await?;
     }
     Ok(())
 }

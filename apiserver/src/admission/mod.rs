@@ -6,6 +6,7 @@
 pub mod builtin;
 mod connect;
 mod dynamic;
+mod live_reads;
 pub mod manifests;
 mod reinvocation;
 mod version;
@@ -14,26 +15,22 @@ pub mod webhook;
 use std::sync::Arc;
 use std::time::Instant;
 
-use api::{Object, Reason, Status};
+use api::{Object, Status};
 use apiserver_admission::matching::is_review;
 use apiserver_admission::{Config, Operation, Pass};
 
-use self::builtin::Refused;
 use self::dynamic::{Plugin, Selected};
 use self::manifests::Manifests;
 use self::webhook::Webhooks;
 use crate::cache::Observer;
+use crate::pipeline::Call;
 use crate::pipeline::options::{self, DeleteOptions};
-use crate::pipeline::{Call, update};
 use crate::policy::Policies;
 
 pub use connect::connect;
+pub use live_reads::LiveReads;
 pub use reinvocation::Reinvocation;
 pub use version::Version;
-
-/// How often a write is retried after a conflict if it waits for a webhook each time. The wait makes conflicts likely,
-/// and each round has a winner, so this is about the number of clients that can patch one object at once.
-const DYNAMIC_ATTEMPTS: usize = 256;
 
 /// The policies and webhooks in force.
 pub struct Dynamic {
@@ -99,44 +96,30 @@ fn is_dynamic(call: &Call<'_>, operation: Operation) -> bool {
     [Pass::Admit, Pass::Validate].into_iter().any(|pass| select(call, pass, operation).is_some())
 }
 
-/// How often an update or delete is attempted when other writes come between.
-pub fn attempts(call: &Call<'_>, operation: Operation) -> usize {
-    if is_dynamic(call, operation) { DYNAMIC_ATTEMPTS } else { update::ATTEMPTS }
-}
-
-/// The mutating pass over a decoded and defaulted object.
+/// The mutating pass over a decoded and defaulted object. Afterwards the caches are as current as validation needs.
 pub async fn mutate(call: &Call<'_>, write: Write<'_>, object: Object) -> Result<Object, Status> {
-    let selected = select(call, Pass::Admit, write.operation);
+    live_reads::before_mutation(call, write.operation).await?;
+    let select = || select(call, Pass::Admit, write.operation);
+    let mut selected = select();
     let began = selected.map(|_| Instant::now());
     let known = call.server.caches.progress.applied();
     let admitted = match builtin::mutate(call, write, object, selected.is_none()) {
         Ok(object) => Ok(object),
-        Err(refused) => Box::pin(retry(call, write, *refused, known, selected.is_none())).await,
+        Err(refused) => {
+            let admitted = Box::pin(live_reads::retry(call, write, refused, known, selected.is_none())).await;
+            // The caches may have received policies and webhooks meanwhile.
+            selected = select().or(selected);
+            admitted
+        }
     };
-    match selected.zip(began) {
-        None => admitted,
-        Some((selected, began)) => Box::pin(dynamic::mutate(call, write, selected, began, admitted)).await,
-    }
-}
-
-/// What a plugin looks up may have been written through another server a moment ago. So a refused create is repeated
-/// once if the caches have advanced beyond `known`.
-async fn retry(
-    call: &Call<'_>,
-    write: Write<'_>,
-    refused: Refused,
-    known: i64,
-    is_whole_pass: bool,
-) -> Result<Object, Status> {
-    let Refused { status, object } = refused;
-    if write.operation != Operation::Create || !(status.is(Reason::Forbidden) || status.is(Reason::NotFound)) {
-        return Err(status);
-    }
-    call.server.fresh_for_write().await?;
-    if call.server.caches.progress.applied() == known {
-        return Err(status);
-    }
-    builtin::mutate(call, write, object, is_whole_pass).map_err(|refused| refused.status)
+    let object = match selected {
+        None => admitted?,
+        Some(selected) => {
+            Box::pin(dynamic::mutate(call, write, selected, began.unwrap_or_else(Instant::now), admitted)).await?
+        }
+    };
+    live_reads::before_validation(call, &object, write.old).await?;
+    Ok(object)
 }
 
 /// The validating pass over an object as it will be stored, which it returns. Quota is charged later, in the commit.
@@ -161,6 +144,7 @@ pub async fn review(call: &Call<'_>, object: Object) -> Result<Object, Status> {
 
 /// Both passes over the deletion of `old`.
 pub async fn delete(call: &Call<'_>, asked: &DeleteOptions, old: &Object) -> Result<(), Status> {
+    live_reads::note_deletion(call);
     if is_dynamic(call, Operation::Delete) {
         Box::pin(dynamic::delete(call, asked, old)).await
     } else {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use server::proxy::HOP_BY_HOP;
@@ -29,7 +29,6 @@ use crate::server::Shared;
 
 const TIMED_OUT: &str = "Timeout: request did not complete within the allotted timeout";
 const OPENAPI: &str = "/openapi/v3";
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// Who makes a request that is forwarded.
 pub struct Caller<'a> {
@@ -173,9 +172,7 @@ fn outgoing(server: &Shared, parts: &Parts, body: ReqBody, caller: &Caller<'_>) 
     request_header::write(caller.user, &mut headers)?;
     headers.insert(AUDIT_ID, caller.audit_id.clone());
     if let Peer::Connection { address, .. } = caller.peer {
-        let earlier = parts.headers.get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());
-        let chain: String = earlier.map(|hop| format!("{hop}, ")).collect();
-        headers.insert(FORWARDED_FOR, HeaderValue::try_from(format!("{chain}{address}")).map_err(Status::internal)?);
+        crate::proxy::append_forwarded_for(&mut headers, *address)?;
     }
     let mut request = Request::new(body);
     *request.method_mut() = parts.method.clone();

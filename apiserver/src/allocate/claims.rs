@@ -16,7 +16,7 @@ use super::records;
 use super::{ADDRESSES, Allocator, Taken, is_service, service};
 use crate::kept::writer::Writer;
 use crate::pipeline::Call;
-use crate::pipeline::along::Along;
+use crate::pipeline::along::{Along, Unchanged};
 use crate::rows::Row;
 
 /// How often a write begins anew because another server was faster with an address or a node port.
@@ -24,6 +24,9 @@ pub const ATTEMPTS: usize = 12;
 
 /// Here lies for each node port the `NAMESPACE/NAME` of the Service that has it. Other servers pass over such keys.
 const NODE_PORTS: &str = "/registry/cox/nodeports/";
+const NODE_PORTS_END: &str = "/registry/cox/nodeports0";
+/// Written with each Service that takes more node ports than a transaction has keys for.
+const OVERFLOW: &str = "/registry/cox/nodeports/overflow";
 
 fn port_key(port: u128) -> Bytes {
     format!("{NODE_PORTS}{port}").into()
@@ -42,6 +45,8 @@ pub struct Reservation {
     allocator: Option<Arc<Allocator>>,
     addresses: Vec<Claim>,
     ports: Vec<Claim>,
+    /// The revision up to which the caches had every Service when these were chosen.
+    known: i64,
 }
 
 impl Drop for Reservation {
@@ -62,7 +67,7 @@ pub fn gives(call: &Call<'_>) -> bool {
 /// more.
 pub async fn reserve(call: &Call<'_>, new: &mut Object, old: Option<&Object>) -> Result<Reservation, Status> {
     if !gives(call) {
-        return Ok(Reservation { allocator: None, addresses: Vec::new(), ports: Vec::new() });
+        return Ok(Reservation { allocator: None, addresses: Vec::new(), ports: Vec::new(), known: 0 });
     }
     let (asked, known) = (new.clone(), call.server.caches.progress.applied());
     match attempt(call, new, old, known) {
@@ -88,7 +93,7 @@ fn attempt(call: &Call<'_>, new: &mut Object, old: Option<&Object>, known: i64) 
         // Of very many the same ones have room when the Service goes.
         held.ports.sort_unstable();
         let (addresses, ports) = state.claims(&held, known);
-        (given, Reservation { allocator: Some(allocator.clone()), addresses, ports })
+        (given, Reservation { allocator: Some(allocator.clone()), addresses, ports, known })
     });
     // Dropping it frees what was taken before the failure.
     given.map(|()| reservation)
@@ -113,16 +118,29 @@ impl Reservation {
                 along.put_object(writer.ready(object)?, address.left);
             }
         }
-        // Of a Service with more node ports than that only the caches know the others.
-        for port in &self.ports {
-            if along.has_room() {
-                along.put(port_key(port.number), service.clone().into(), port.left);
-            }
-        }
+        self.claim_ports(&service, &mut along);
         if let Some(old) = old {
             release(call, old, Some(new), &mut along).await;
         }
         Ok(along)
+    }
+
+    /// Gives each node port its key while the transaction has room. Only the caches know of the further ones. So such a
+    /// write fails if anyone took a port after `known`, and any other fails if such a write came after `known`.
+    fn claim_ports(&self, service: &str, along: &mut Along) {
+        if self.ports.is_empty() {
+            return;
+        }
+        let (mut start, mut end) = (OVERFLOW, "");
+        for port in &self.ports {
+            if !along.has_room() {
+                along.touch(OVERFLOW.into());
+                (start, end) = (NODE_PORTS, NODE_PORTS_END);
+                break;
+            }
+            along.put(port_key(port.number), service.to_owned().into(), port.left);
+        }
+        along.expect_unchanged(Unchanged { start: start.into(), end: end.into(), revision: self.known });
     }
 
     /// The write was answered: what it found in its way is what the next attempt goes by. Of IPAddresses the caches

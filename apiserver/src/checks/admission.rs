@@ -118,8 +118,18 @@ fn policy(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Option<String>
     })
 }
 
+/// A binding's `paramRef`, if it or the policy's name has changed.
+fn changed_reference<'a>(new: &'a Object, old: Option<&Object>) -> Option<&'a Value> {
+    changed(new, old, &[&["spec", "paramRef"], &["spec", "policyName"]])
+}
+
+/// Whether [`check`] looks up a binding's policy.
+pub fn reads_policy(call: &Call<'_>, new: &Object, old: Option<&Object>) -> bool {
+    !call.user.in_group(apiserver_auth::user::GROUP_MASTERS) && changed_reference(new, old).is_some()
+}
+
 fn binding(call: &Call<'_>, new: &Object, old: Option<&Object>, policies: &str) -> Option<String> {
-    let reference = changed(new, old, &[&["spec", "paramRef"], &["spec", "policyName"]])?;
+    let reference = changed_reference(new, old)?;
     let text = |key: &str| reference.get(key).and_then(Value::as_str).unwrap_or("");
     let name = str_at(new, &["spec", "policyName"]);
     let policy = call.server.get(&Gvr::new(&call.row.gvr.group, &call.row.gvr.version, policies), "", name);

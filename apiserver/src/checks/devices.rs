@@ -19,25 +19,32 @@ fn list<'a>(object: &'a Object, path: &[&str]) -> &'a [Value] {
 }
 
 pub fn check(call: &Call<'_>, new: &Object, old: Option<&Object>, errors: &mut ErrorList) {
+    if let Some(path) = new_admin_access(call, new, old) {
+        administration(call, &path, errors);
+    }
+    if let Some(old) = old.filter(|_| call.row.gvr.resource == "resourceclaims" && call.subresource == "status") {
+        status(call, new, old, errors);
+    }
+}
+
+/// The first field by which a write requests or grants admin access, which the namespace must allow.
+pub fn new_admin_access(call: &Call<'_>, new: &Object, old: Option<&Object>) -> Option<Path> {
+    const RESULTS: [&str; 4] = ["status", "allocation", "devices", "results"];
     let spec: &[&str] = match call.row.gvr.resource.as_str() {
         "resourceclaims" => &["spec", "devices", "requests"],
         "resourceclaimtemplates" => &["spec", "spec", "devices", "requests"],
-        _ => return,
+        _ => return None,
     };
-    match old {
-        None => {
-            let wants = |request: &Value| {
-                [request.pointer("/exactly/adminAccess"), request.get("adminAccess")]
-                    .contains(&Some(&Value::Bool(true)))
-            };
-            if let Some(at) = list(new, spec).iter().position(wants) {
-                let path = Path::new("spec").child("devices").child("requests").index(at).child("adminAccess");
-                administration(call, &path, errors);
-            }
-        }
-        Some(old) if call.subresource == "status" => status(call, new, old, errors),
-        Some(_) => {}
-    }
+    let Some(old) = old else {
+        let wants = |request: &Value| {
+            [request.pointer("/exactly/adminAccess"), request.get("adminAccess")].contains(&Some(&Value::Bool(true)))
+        };
+        let at = list(new, spec).iter().position(wants)?;
+        return Some(Path::new("spec").child("devices").child("requests").index(at).child("adminAccess"));
+    };
+    let granted = |claim| list(claim, &RESULTS).iter().position(|r| r.get("adminAccess") == Some(&Value::Bool(true)));
+    let at = granted(new).filter(|_| call.subresource == "status" && granted(old).is_none())?;
+    Some(Path::new("status").child("allocation").child("devices").child("results").index(at).child("adminAccess"))
 }
 
 fn administration(call: &Call<'_>, path: &Path, errors: &mut ErrorList) {
@@ -51,13 +58,7 @@ fn administration(call: &Call<'_>, path: &Path, errors: &mut ErrorList) {
 }
 
 fn status(call: &Call<'_>, new: &Object, old: &Object, errors: &mut ErrorList) {
-    const RESULTS: [&str; 4] = ["status", "allocation", "devices", "results"];
     let path = Path::new("status");
-    let granted = |claim| list(claim, &RESULTS).iter().position(|r| r.get("adminAccess") == Some(&Value::Bool(true)));
-    if let (Some(at), None) = (granted(new), granted(old)) {
-        let path = path.child("allocation").child("devices").child("results").index(at).child("adminAccess");
-        administration(call, &path, errors);
-    }
     let differs = |key: &str| at(new, &["status", key]) != at(old, &["status", key]);
     if differs("allocation") || differs("reservedFor") {
         let asked = Attributes { subresource: "binding", ..claims(call, call.verb) };

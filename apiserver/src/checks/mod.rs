@@ -24,6 +24,15 @@ pub fn check(call: &Call<'_>, new: &Object, old: Option<&Object>, errors: &mut E
     }
 }
 
+/// Whether [`check`] grants a right by what another object says, so that the caches must be current.
+pub fn reads_other_objects(call: &Call<'_>, new: &Object, old: Option<&Object>) -> bool {
+    match call.row.gvr.group.as_str() {
+        "admissionregistration.k8s.io" => admission::reads_policy(call, new, old),
+        "resource.k8s.io" => devices::new_admin_access(call, new, old).is_some(),
+        _ => false,
+    }
+}
+
 /// What a valid object is warned of besides what its kind's `warnings` hook says.
 pub fn warning(call: &Call<'_>, new: &Object) -> Option<String> {
     let gvr = &call.row.gvr;

@@ -111,3 +111,17 @@ pub async fn late(server: &Shared, group: &str, version: &str, plural: &str) -> 
     server.definitions.settled().await;
     Ok(server.rows.load().find(group, version, plural).cloned())
 }
+
+/// Waits briefly until the table has the resources that other servers have established, for discovery. Upstream instead
+/// delays `Established` by 5 s. Without the store, the table is served as it is.
+pub async fn catch_up(server: &Shared) {
+    if !server.settings.has_others || *server.is_cut.borrow() {
+        return;
+    }
+    let current = async {
+        if server.fresh().await.is_ok() {
+            server.definitions.settled().await;
+        }
+    };
+    drop(tokio::time::timeout(PATIENCE, current).await);
+}

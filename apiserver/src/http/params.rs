@@ -28,6 +28,8 @@ pub struct Params<'a> {
     pub force: Option<bool>,
     pub pretty: Cow<'a, str>,
     pub propagation_policy: Option<Cow<'a, str>>,
+    /// A precondition of a delete.
+    pub uid: Cow<'a, str>,
     pub orphan_dependents: Option<bool>,
     pub ignore_read_errors: Option<bool>,
     pub grace_period_seconds: Option<i64>,
@@ -72,6 +74,7 @@ impl<'a> Params<'a> {
                 "force" => params.force = Some(boolean(&value)),
                 "pretty" => params.pretty = value,
                 "propagationPolicy" => params.propagation_policy = Some(value),
+                "uid" => params.uid = value,
                 "orphanDependents" => params.orphan_dependents = Some(boolean(&value)),
                 "ignoreStoreReadErrorWithClusterBreakingPotential" => params.ignore_read_errors = Some(boolean(&value)),
                 "gracePeriodSeconds" => params.grace_period_seconds = params.number("gracePeriodSeconds", value),
@@ -140,13 +143,15 @@ pub fn pairs(query: &str) -> impl DoubleEndedIterator<Item = (Cow<'_, str>, Cow<
     })
 }
 
-/// Decodes `+` and percent escapes; `None` when an escape is malformed.
+/// Decodes `+` and percent escapes; `None` when an escape is malformed. Invalid UTF-8 is replaced, because a selector
+/// that is passed over would select everything.
 fn unquote(text: &str) -> Option<Cow<'_, str>> {
     if !text.contains(['+', '%']) {
         return Some(Cow::Borrowed(text));
     }
     let spaced = text.replace('+', " ");
-    util::percent::decode(&spaced).map(|decoded| Cow::Owned(decoded.into_owned()))
+    let is_valid = util::percent::find_malformed(&spaced).is_none();
+    is_valid.then(|| Cow::Owned(util::percent::decode_lossy(&spaced).into_owned()))
 }
 
 #[cfg(test)]

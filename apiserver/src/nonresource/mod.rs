@@ -64,6 +64,9 @@ pub async fn handle(server: &Arc<Shared>, parts: &Parts, _user: &UserInfo) -> Re
             if let Some(answer) = openapi::handle(server, parts).await {
                 return answer;
             }
+            if path.starts_with("/apis") {
+                crate::custom::catch_up(server).await;
+            }
             discovery::handle(server, parts).unwrap_or_else(|| Ok(response::page_not_found()))
         }
     }

@@ -1,11 +1,12 @@
 //! Sending a request on, and its answer back; upgraded connections become tunnels.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use api::{Reason, Status};
 use http::header;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -25,6 +26,27 @@ use crate::server::in_process::TakesUpgrade;
 const CONNECT: Duration = Duration::from_secs(10);
 /// How long a tunnel's backend may take to read the rest of a disconnected client's input.
 const LINGER: Duration = Duration::from_secs(300);
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
+/// The address of the client whose request may be proxied.
+#[derive(Clone, Copy)]
+struct ClientAddress(IpAddr);
+
+/// Records the client's address in a request whose path may name the subresource `proxy`. Other requests are spared
+/// the allocation.
+pub fn note_client(parts: &mut Parts, address: IpAddr) {
+    if parts.uri.path().contains("/proxy") {
+        parts.extensions.insert(ClientAddress(address));
+    }
+}
+
+/// Adds the client's address to `X-Forwarded-For`, after those that the client itself sent.
+pub fn append_forwarded_for(headers: &mut HeaderMap, address: IpAddr) -> Result<(), Status> {
+    let earlier = headers.get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());
+    let chain: String = earlier.map(|hop| format!("{hop}, ")).collect();
+    headers.insert(FORWARDED_FOR, HeaderValue::try_from(format!("{chain}{address}")).map_err(Status::internal)?);
+    Ok(())
+}
 
 pub(super) fn unreachable_backend(target: &Target, error: impl std::fmt::Display) -> Status {
     let text = format!("dial tcp {}: {error}", target.authority());
@@ -92,6 +114,9 @@ fn outgoing(target: &Target, parts: &Parts, body: ReqBody) -> Result<Request<Req
     let uri: Uri =
         target.path.parse().map_err(|e| Status::bad_request(format!("the path cannot be forwarded: {e}")))?;
     let mut headers = forwarded_headers(&parts.headers)?;
+    if let Some(ClientAddress(address)) = parts.extensions.get() {
+        append_forwarded_for(&mut headers, *address)?;
+    }
     // The backend learns by which name it was asked for.
     let host = pages::asked_host(parts).map_or_else(|| target.authority(), str::to_owned);
     let host = HeaderValue::try_from(host)

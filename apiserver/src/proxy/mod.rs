@@ -22,7 +22,7 @@ use crate::pipeline::{Call, update};
 use pages::Way;
 use target::Target;
 
-pub use forward::{forwarded_headers, tunnel};
+pub use forward::{append_forwarded_for, forwarded_headers, note_client, tunnel};
 pub use kubelet::ask as ask_kubelet;
 pub use kubelet_stream::stream as stream_from_kubelet;
 pub use tls::KubeletClient;
@@ -44,7 +44,9 @@ pub async fn handle(call: &Call<'_>, parts: &Parts, body: ReqBody, rest: &str) -
         "log" => None,
         _ => Some(crate::admission::connect(call, query, rest).await?),
     };
-    let cached = update::named(call, name).await?.ok_or_else(|| not_found(call, name))?;
+    // A stale Pod, Node or EndpointSlice would lead to another machine, or to the new owner of the address.
+    call.server.fresh_for_write().await?;
+    let cached = call.row.cache.get(&call.row.key(call.namespace, name)).ok_or_else(|| not_found(call, name))?;
     let object = update::decoded(call, &cached)?;
     let Some(admitted) = admitted else { return log(call, &object, parts, query).await };
     let target = target::of(call, &object, &admitted.query, &admitted.rest)?;
@@ -69,7 +71,17 @@ async fn page(call: &Call<'_>, target: Target, parts: &Parts, body: ReqBody, res
     let way = Way::new(parts, rest, &target);
     let mut parts = parts.clone();
     parts.headers.insert(pages::FORWARDED_URI, HeaderValue::try_from(path).map_err(Status::internal)?);
-    way.lead(forward::forward(call.server, target, &parts, body).await?).await
+    let mut answer = forward::forward(call.server, target, &parts, body).await?;
+    // A proxied server must not open the API server's origin to other sites.
+    for name in [
+        header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+        header::ACCESS_CONTROL_ALLOW_HEADERS,
+        header::ACCESS_CONTROL_ALLOW_METHODS,
+        header::ACCESS_CONTROL_ALLOW_ORIGIN,
+    ] {
+        answer.headers_mut().remove(name);
+    }
+    way.lead(answer).await
 }
 
 /// A container's log, over a WebSocket for whom asks so. The kubelet hears nothing of the client but what is wanted.

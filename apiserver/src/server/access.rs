@@ -14,6 +14,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::CertificateDer;
 
 use super::StartError;
+use crate::admission::LiveReads;
 use crate::cache::Observer;
 use crate::config::Settings;
 use crate::pipeline::registration::Registrations;
@@ -29,6 +30,8 @@ pub struct Access {
     node: Arc<NodeAuthorizer>,
     pub registrations: Arc<Registrations>,
     pub admission: admission::Chain,
+    /// Limits how often admission reads the store.
+    pub live_reads: LiveReads,
     /// How TLS asks for client certificates.
     pub client_verifier: Arc<dyn ClientCertVerifier>,
 }
@@ -61,6 +64,7 @@ impl Access {
         Ok(Self {
             authenticator: Authenticator::new(certificates, tokens),
             admission: admission::standard(&authorizer, &rbac, plugins).timed(timed),
+            live_reads: LiveReads::default(),
             authorizer,
             login,
             rbac,
@@ -76,6 +80,7 @@ impl Access {
         self.authenticator.certificates().rest();
         self.rbac.rest();
         self.node.rest();
+        self.live_reads.rest();
     }
 }
 

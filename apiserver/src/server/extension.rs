@@ -203,6 +203,8 @@ impl ServerCaller {
         let call = |verb| bootstrap::call(&self.server, &row, &self.user, &self.parts.headers, verb, (namespace, name));
         match (verb, subresource.is_empty()) {
             ("delete", true) => {
+                // Otherwise an object that is not cached yet would escape admission.
+                self.server.fresh_for_write().await?;
                 let Some(cached) = row.cache.get(&row.key(namespace, name)) else { return Ok(()) };
                 let mut call = call("delete");
                 call.params.dry_run = true;

@@ -80,6 +80,8 @@ pub struct Shared {
     pub bodies: task::shares::Shares,
     /// Turns of requests that compute for long.
     pub beside: crate::pipeline::beside::Beside,
+    /// The queues of writers that compete for one object.
+    pub turns: crate::pipeline::turns::Turns,
     /// How kubelets are reached.
     pub kubelets: crate::proxy::KubeletClient,
     /// What nodes and Pods use, asked of kubelets.

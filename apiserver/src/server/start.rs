@@ -150,6 +150,7 @@ impl Server {
             definitions,
             quotas,
             budgets,
+            turns: crate::pipeline::turns::Turns::new(settings.has_others),
             settings,
             serving,
             writes: Writes::default(),

@@ -5,8 +5,9 @@ use bytes::Bytes;
 use json::{Value, json};
 
 use crate::http::Response;
+use crate::pipeline::attempts::{self, Attempt};
 use crate::pipeline::commit::{self, Prepared};
-use crate::pipeline::{Call, decode, prepare, update};
+use crate::pipeline::{Call, decode, prepare};
 
 /// Answers `POST …/pods/NAME/binding`, and `POST …/bindings` with an empty `name`.
 pub async fn handle(call: &Call<'_>, body: &Bytes, name: &str) -> Result<Response, Status> {
@@ -41,24 +42,19 @@ async fn bind(call: &Call<'_>, name: &str, node: &str, binding: &Object) -> Resu
     let rows = call.server.rows.load();
     let row = rows.find("", "v1", "pods").cloned().ok_or_else(Status::no_such_path)?;
     drop(rows);
-    let key = row.key(call.namespace, name);
-    for attempt in 0..update::ATTEMPTS {
-        if attempt > 0 || row.cache.get(&key).is_none() {
-            call.server.fresh_for_write().await?;
-        }
-        let Some(cached) = row.cache.get(&key) else { return Err(Status::not_found("", "pods", name)) };
+    let row = &*row;
+    let bound = attempts::run(call, row, name, |cached| async move {
+        let cached = cached.ok_or_else(|| Status::not_found("", "pods", name))?;
         let mut pod = cached.decode().map_err(Status::internal)?;
         check(&pod, name, binding)?;
         assign(&mut pod, node, binding);
         if call.params.dry_run {
-            return Ok(());
+            return Ok(Attempt::Unwritten(cached));
         }
-        let prepared = Prepared::new(call.server, &row, pod)?;
-        if commit::put(call.server, &row, prepared, cached.revision).await?.is_some() {
-            return Ok(());
-        }
-    }
-    Err(Status::modified("", "pods", name))
+        let prepared = Prepared::new(call.server, row, pod)?;
+        Ok(Attempt::Sent(commit::put(call.server, row, prepared, cached.revision).await))
+    });
+    bound.await.map(drop)
 }
 
 fn check(pod: &Object, name: &str, binding: &Object) -> Result<(), Status> {

@@ -5,6 +5,7 @@ use api::{Object, Status, object};
 use json::{Value, json};
 use views::{Condition, ConditionType};
 
+use crate::pipeline::attempts::{self, Attempt};
 use crate::pipeline::commit::{self, Prepared};
 use crate::pipeline::options::DeleteOptions;
 use crate::pipeline::{Call, delete, prepare, update};
@@ -16,25 +17,24 @@ const REASON: &str = "EvictionByEvictionAPI";
 ///
 /// A `resourceVersion` precondition is advanced to this write, so that the deletion that follows still meets it.
 pub async fn mark(call: &Call<'_>, options: &mut DeleteOptions) -> Result<(), Status> {
-    for attempt in 0..update::ATTEMPTS {
-        if attempt > 0 {
-            call.server.fresh_for_write().await?;
-        }
-        let cached = update::current(call).await?.ok_or_else(|| call.not_found())?;
+    let asked = &*options;
+    let marked = attempts::run(call, call.row, call.name, |cached| async move {
+        let cached = cached.ok_or_else(|| call.not_found())?;
         let mut pod = update::decoded(call, &cached)?;
-        delete::check_preconditions(call, options, &pod, &cached)?;
-        if !set_condition(&mut pod, &api::time::rfc3339(prepare::now())) {
-            return Ok(());
+        delete::check_preconditions(call, asked, &pod, &cached)?;
+        // Another deletion has marked it and is about to remove it. Upstream stores no update of such a Pod either.
+        let is_being_removed = update::goes_with_update(call, &pod, &pod);
+        if is_being_removed || !set_condition(&mut pod, &api::time::rfc3339(prepare::now())) {
+            return Ok(Attempt::Unwritten(cached));
         }
         let prepared = Prepared::new(call.server, call.row, pod)?;
-        if let Some(marked) = commit::put(call.server, call.row, prepared, cached.revision).await? {
-            if let Some(version) = options.preconditions.as_mut().and_then(|all| all.resource_version.as_mut()) {
-                *version = marked.revision.to_string();
-            }
-            return Ok(());
-        }
+        Ok(Attempt::Sent(commit::put(call.server, call.row, prepared, cached.revision).await))
+    });
+    let revision = marked.await?.revision;
+    if let Some(version) = options.preconditions.as_mut().and_then(|all| all.resource_version.as_mut()) {
+        *version = revision.to_string();
     }
-    Err(Status::modified("", "pods", call.name))
+    Ok(())
 }
 
 /// Returns whether the Pod changed.

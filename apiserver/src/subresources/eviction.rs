@@ -37,10 +37,9 @@ pub async fn handle(call: &Call<'_>, body: &Bytes) -> Result<Response, Status> {
         None | Some(Value::Null) => DeleteOptions::default(),
         Some(value) => DeleteOptions::embedded(value)?,
     };
-    for attempt in 0..update::ATTEMPTS {
-        if attempt > 0 {
-            call.server.fresh_for_write().await?;
-        }
+    for _ in 0..update::ATTEMPTS {
+        // No transaction checks that the Pod is exempt, or that it has no budget.
+        call.server.fresh_for_write().await?;
         if try_evict(call, options.clone()).await? {
             return Ok(super::created(call));
         }
@@ -48,21 +47,25 @@ pub async fn handle(call: &Call<'_>, body: &Bytes) -> Result<Response, Status> {
     Err(too_many(RETRY_AFTER, "the pod changes too often"))
 }
 
-/// Returns false if the Pod was exempt from its budget, and changed before it could be deleted.
+/// Returns false if the Pod was replaced before it could be deleted, or was exempt from its budget and has changed.
 async fn try_evict(call: &Call<'_>, mut options: DeleteOptions) -> Result<bool, Status> {
     let cached = update::current(call).await?.ok_or_else(|| call.not_found())?;
     let pod = update::decoded(call, &cached)?;
+    let deletion = call.of_object("delete", call.namespace, call.name);
+    // Before the budget is charged, which must not happen again in a round that can only fail.
+    delete::check_preconditions(&deletion, &options, &pod, &cached)?;
     let dry_run = call.params.dry_run || options.is_dry_run();
     let may_recover = if ignores_budgets(&pod) {
         object::str_at(&pod, &["status", "phase"]) == "Pending" && !object::is_terminating(&pod)
     } else {
         spend_budget(call, &cached, &pod, dry_run).await? == Charge::Unhealthy
     };
-    let deletion = call.of_object("delete", call.namespace, call.name);
+    // A successor of the same name has not been counted against the budget.
+    let preconditions = options.preconditions.get_or_insert_default();
+    preconditions.uid = Some(object::uid(&pod).to_owned());
     if may_recover {
         // The Pod may become ready at any moment, so only the version that was examined may be deleted.
-        delete::check_preconditions(&deletion, &options, &pod, &cached)?;
-        options.preconditions.get_or_insert_default().resource_version = Some(cached.revision.to_string());
+        preconditions.resource_version = Some(cached.revision.to_string());
     }
     let deleted = async {
         if !dry_run {
@@ -71,7 +74,7 @@ async fn try_evict(call: &Call<'_>, mut options: DeleteOptions) -> Result<bool, 
         delete::evict(&deletion, &options).await
     };
     match deleted.await {
-        Err(status) if may_recover && status.is(Reason::Conflict) => Ok(false),
+        Err(status) if status.is(Reason::Conflict) => Ok(false),
         result => result.map(|_| true),
     }
 }

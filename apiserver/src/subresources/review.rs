@@ -27,7 +27,7 @@ pub async fn handle(call: &Call<'_>, body: &Bytes) -> Result<Response, Status> {
             let reviewed = crate::legacy_tokens::track(call.server, &mut warnings, |legacy| {
                 review::token_review(asked.clone(), &access.authenticator, now, objects, legacy)
             });
-            let reviewed = reviewed.await?;
+            let reviewed = reviewed.await??;
             call.warn(warnings);
             login.complete_token_review(reviewed).await
         }

@@ -17,6 +17,8 @@ pub async fn handle(call: &Call<'_>, body: &Bytes) -> Result<Response, Status> {
         let schema = api::builtin::schema_of_kind(&gvk).unwrap_or_default();
         managed::note_taken(call, &mut request, &gvk, &schema);
     }
+    // As upstream, the account and the bound object are those in the store.
+    call.server.fresh_for_write().await?;
     let request = crate::admission::both(call, request).await?;
     let tokens = call.server.access.authenticator.tokens();
     let now = jiff::Timestamp::now();

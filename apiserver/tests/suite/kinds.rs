@@ -26,7 +26,7 @@ async fn check(name: &str) {
     let (mut wrong, mut differences) = (0, String::new());
     let file = File::read(name);
     for case in &file.cases {
-        let (code, headers, body) = admin.send(case.request()).await;
+        let (code, headers, body) = admin.until(case.awaited(), case.request()).await;
         let got = case.facts(code, &headers, &body);
         let expected = case.expected.as_ref().expect("a recorded answer");
         if got == *expected {
@@ -50,7 +50,7 @@ macro_rules! files {
     };
 }
 
-files! { webhooks policies expressions flowcontrol volumes devices certificates others }
+files! { webhooks policies expressions flowcontrol volumes devices certificates others deletion applies }
 
 /// Puts a value into the store as another server would have.
 async fn put(store: &Memory, key: &str, value: Vec<u8>) {

@@ -9,6 +9,7 @@ mod admission_webhooks;
 mod aggregation;
 mod audit;
 mod bad_input;
+mod cached_decisions;
 mod changes;
 mod compaction;
 mod component_status;

@@ -14,7 +14,8 @@ use json::{Value, json};
 use crate::read::{list, spec_list, text};
 use crate::{Operation, Plugin, Request};
 
-const DEFAULT: &str = "default";
+/// The account of a Pod that names none.
+pub const DEFAULT: &str = "default";
 
 pub struct ServiceAccount;
 

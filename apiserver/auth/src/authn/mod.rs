@@ -13,7 +13,7 @@ use rustls_pki_types::CertificateDer;
 
 use crate::objects::{NODES, Objects};
 use crate::token::legacy::Lookup;
-use crate::token::{Tokens, Verified};
+use crate::token::{TokenError, Tokens, Verified};
 use crate::user::{GROUP_AUTHENTICATED, UserInfo};
 use x509::ClientCertificates;
 
@@ -48,8 +48,8 @@ impl Authenticator {
     /// Credentials of which none is good are a 401.
     ///
     /// `peer_certs` is the client's chain, leaf first, of which TLS has proven the possession of the key and nothing
-    /// else; `bearer` is the token of an `Authorization: Bearer` header. `legacy` is as for
-    /// [`Tokens::verify_legacy`].
+    /// else; `bearer` is the token of an `Authorization: Bearer` header. `legacy` is set to the result of looking up
+    /// the token's objects.
     pub fn authenticate(
         &self,
         peer_certs: &[CertificateDer<'_>],
@@ -87,7 +87,11 @@ impl Authenticator {
         objects: &dyn Objects,
         legacy: &mut Lookup,
     ) -> Result<Option<Verified>, String> {
-        if let Some(verified) = self.tokens.verify(token, wanted, now, objects).map_err(|e| e.to_string())? {
+        let bound = self.tokens.verify(token, wanted, now, objects);
+        if let Err(TokenError::NoAccount(_) | TokenError::Uid { .. } | TokenError::Invalidated) = bound {
+            *legacy = Lookup::Unmatched;
+        }
+        if let Some(verified) = bound.map_err(|e| e.to_string())? {
             if self.has_revoked_token(&verified.user, objects) {
                 return Err("the node that the service account token was issued to has been revoked".to_owned());
             }

@@ -11,7 +11,8 @@ use crate::authorize::{Attributes, Authorizer};
 use crate::objects::Objects;
 use crate::user::{GROUP_MASTERS, UserInfo};
 
-const GROUP: &str = "rbac.authorization.k8s.io";
+/// The API group of roles and bindings.
+pub const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// A write of a role or binding.
 pub struct Write<'a> {
@@ -28,30 +29,37 @@ pub struct Write<'a> {
 
 /// Refuses a write that would grant more than the writer has.
 pub fn check(write: &Write<'_>, rbac: &Rbac, authorizer: &dyn Authorizer, objects: &dyn Objects) -> Result<(), Status> {
-    if write.user.in_group(GROUP_MASTERS) || write.old.is_some_and(|old| only_collected(write.object, old)) {
+    if is_exempt(write, authorizer, objects) {
         return Ok(());
     }
     match write.resource {
-        "roles" | "clusterroles" => check_role(write, rbac, authorizer, objects),
-        "rolebindings" | "clusterrolebindings" => check_binding(write, rbac, authorizer, objects),
-        _ => Ok(()),
+        "roles" | "clusterroles" => check_role(write, rbac),
+        _ => check_binding(write, rbac),
     }
 }
 
-fn check_role(
-    write: &Write<'_>,
-    rbac: &Rbac,
-    authorizer: &dyn Authorizer,
-    objects: &dyn Objects,
-) -> Result<(), Status> {
-    let attributes = Attributes {
-        namespace: write.namespace,
-        name: write.name,
-        ..Attributes::resource(write.user, "escalate", GROUP, write.resource)
-    };
-    if authorizer.authorize(&attributes, objects).is_allowed() {
-        return Ok(());
+/// Whether [`check`] allows the write without comparing rules.
+pub fn is_exempt(write: &Write<'_>, authorizer: &dyn Authorizer, objects: &dyn Objects) -> bool {
+    if write.user.in_group(GROUP_MASTERS) || write.old.is_some_and(|old| only_collected(write.object, old)) {
+        return true;
     }
+    let may = |verb: &str, group: &str, resource: &str, name: &str| {
+        let asked = Attributes::resource(write.user, verb, group, resource);
+        authorizer.authorize(&Attributes { namespace: write.namespace, name, ..asked }, objects).is_allowed()
+    };
+    let role = Binding::read(write.object).role_ref;
+    match (write.resource, role.kind.as_str()) {
+        ("roles" | "clusterroles", _) => may("escalate", GROUP, write.resource, write.name),
+        ("rolebindings" | "clusterrolebindings", "ClusterRole") => {
+            may("bind", &role.api_group, "clusterroles", &role.name)
+        }
+        ("rolebindings" | "clusterrolebindings", "Role") => may("bind", &role.api_group, "roles", &role.name),
+        // Validation refuses other kinds of role.
+        _ => true,
+    }
+}
+
+fn check_role(write: &Write<'_>, rbac: &Rbac) -> Result<(), Status> {
     let name = object::name(write.object);
     confirm(write, rbac, &read_rules(write.object))?;
     if write.resource == "clusterroles" && (aggregates(write.object) || write.old.is_some_and(aggregates)) {
@@ -67,27 +75,8 @@ fn check_role(
     Ok(())
 }
 
-fn check_binding(
-    write: &Write<'_>,
-    rbac: &Rbac,
-    authorizer: &dyn Authorizer,
-    objects: &dyn Objects,
-) -> Result<(), Status> {
+fn check_binding(write: &Write<'_>, rbac: &Rbac) -> Result<(), Status> {
     let role = Binding::read(write.object).role_ref;
-    let resource = match role.kind.as_str() {
-        "ClusterRole" => "clusterroles",
-        "Role" => "roles",
-        // Validation refuses it.
-        _ => return Ok(()),
-    };
-    let attributes = Attributes {
-        namespace: write.namespace,
-        name: &role.name,
-        ..Attributes::resource(write.user, "bind", &role.api_group, resource)
-    };
-    if authorizer.authorize(&attributes, objects).is_allowed() {
-        return Ok(());
-    }
     let rules = rbac
         .role_rules(&role, write.namespace)
         // Upstream's answer names the binding's resource with the role's name.

@@ -21,14 +21,15 @@ pub(super) struct Signed {
     user: Arc<UserInfo>,
 }
 
-/// What became of looking for a token in its Secret.
+/// The result of looking up a token's objects.
 #[derive(Debug, Default)]
 pub enum Lookup {
-    /// It is no correctly signed token of this kind, or not for the audience.
+    /// There is nothing to record, and nothing that a more current cache could change.
     #[default]
     None,
-    /// Its Secret or ServiceAccount is missing or differs.
+    /// It is correctly signed, but its ServiceAccount or the object that it is bound to is missing or differs.
     Unmatched,
+    /// It is stored in a Secret.
     Matched(Use),
 }
 

@@ -44,7 +44,7 @@ async fn every_write_path_calls_both_kinds_of_webhooks_once() {
 
     let (c, p) = (named("c"), pod("p").to_string());
     let binding = r#"{"metadata":{"name":"p"},"target":{"name":"n"}}"#;
-    let applied = r#"{"apiVersion":"v1","kind":"ConfigMap"}"#;
+    let applied = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"}}"#;
     let widget = r#"{"apiVersion":"example.com/v1","kind":"Widget","metadata":{"name":"w"}}"#;
     let widgets = "/apis/example.com/v1/namespaces/default/widgets";
     let widget_status = format!("{widgets}/w/status");
