@@ -20,6 +20,8 @@ pub enum Event<'a> {
     Discovered,
     /// A kind was listed, at the start or after an interrupted watch, and has objects.
     Listed(&'a Resource),
+    /// A kind was listed after an interrupted watch. Objects may have come and gone unseen.
+    Interrupted(&'a Resource),
     /// An object was created or changed.
     Written(&'a Resource),
     /// An object is gone.

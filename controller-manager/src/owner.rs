@@ -121,6 +121,23 @@ impl Adoption {
     }
 }
 
+/// Whether an owner that seems to lack dependents has been deleted. The cache can show what the garbage collector did
+/// before it shows the deletion, and replacements would then run for a moment.
+///
+/// `observed` is the generation in the owner's status. A spec that is still new needs no request.
+///
+/// # Errors
+/// The owner cannot be read.
+pub async fn was_deleted<K: Owner>(client: &Client, owner: &K, observed: Option<i64>) -> anyhow::Result<bool> {
+    if observed != owner.meta().generation {
+        return Ok(false);
+    }
+    let (namespace, name) = (owner.namespace().unwrap_or_default(), owner.name_any());
+    let found = Api::<K>::namespaced(client.clone(), &namespace).get_opt(&name).await;
+    let found = found.with_context(|| format!("read {} {namespace}/{name}", K::kind(&())))?;
+    Ok(found.is_none_or(|found| lives(found.meta(), &owner.uid().unwrap_or_default()).is_err()))
+}
+
 fn lives(found: &ObjectMeta, uid: &str) -> anyhow::Result<()> {
     let other = found.uid.as_deref().unwrap_or_default();
     if other != uid {

@@ -14,6 +14,8 @@ pub struct Nomination {
     pub node: String,
     /// The UIDs of the Pods that were evicted for it. The cache may not show yet that they terminate.
     pub victims: Vec<Box<str>>,
+    /// Whether some evictions may be missing, because one failed or an earlier scheduler made the nomination.
+    pub is_unconfirmed: bool,
 }
 
 /// At most one nomination for each Pod name, found by Pod or by node.
@@ -29,7 +31,8 @@ impl Nominations {
         let key = pod.key();
         self.remove(&key);
         self.by_node.entry(node.to_owned()).or_default().push(Arc::clone(&pod));
-        self.by_pod.entry(key).or_insert(Nomination { pod, node: node.to_owned(), victims: Vec::new() })
+        let nomination = Nomination { pod, node: node.to_owned(), victims: Vec::new(), is_unconfirmed: false };
+        self.by_pod.entry(key).or_insert(nomination)
     }
 
     /// Ends the nomination of the Pod with this name, and returns it.
@@ -56,6 +59,14 @@ impl Nominations {
     pub fn forget_victims(&mut self, key: &NamespacedName) {
         if let Some(nomination) = self.by_pod.get_mut(key) {
             nomination.victims.clear();
+            nomination.is_unconfirmed = true;
+        }
+    }
+
+    /// Notes that the Pod with this name only has to wait for the Pods that terminate.
+    pub fn confirm(&mut self, key: &NamespacedName) {
+        if let Some(nomination) = self.by_pod.get_mut(key) {
+            nomination.is_unconfirmed = false;
         }
     }
 

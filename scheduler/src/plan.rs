@@ -155,13 +155,14 @@ impl Planner {
             self.vacate(key, now);
             // An earlier scheduler made this nomination. From here on, the status only follows our own.
             if let Some(node) = pod.nominated_node() {
-                self.cache.nominated.insert(Arc::clone(&pod), node);
+                self.cache.nominated.insert(Arc::clone(&pod), node).is_unconfirmed = true;
             }
         } else if self.cache.nominated.of(&pod).is_some_and(|nomination| !nomination.pod.demands_as(&pod))
             && let Some(old) = self.cache.nominated.remove(key)
         {
             self.release(&old.pod, &old.node, old.pod.priority, now);
-            self.cache.nominated.insert(pod, &old.node).victims = old.victims;
+            let new = self.cache.nominated.insert(pod, &old.node);
+            (new.victims, new.is_unconfirmed) = (old.victims, old.is_unconfirmed);
         }
     }
 
@@ -231,7 +232,9 @@ impl Planner {
                 (message, self.nominate(pod, candidate, now))
             }
             Err(refusal) => {
-                if !matches!(refusal, Refusal::VictimsTerminating) {
+                if matches!(refusal, Refusal::VictimsTerminating) {
+                    self.cache.nominated.confirm(&pod.key());
+                } else {
                     self.end_nomination(&pod.key(), None, now);
                 }
                 (format!("{} {NO_CLAIMS}, preemption: {refusal}", unfit.message()), Vec::new())

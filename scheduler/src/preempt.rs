@@ -121,8 +121,8 @@ pub fn preempt(
     }
     let refused: HashMap<&str, &Vec<Reason>> = unfit.reasons.iter().map(|(node, why)| (node.as_str(), why)).collect();
     let helps = |node: &NodeInfo| refused.get(node.name.as_str()).is_some_and(|why| why.iter().all(|r| r.preemptible));
-    if node_with_victims(snapshot, pod).is_some_and(helps) {
-        return Err(Refusal::VictimsTerminating);
+    if let Some(node) = node_with_victims(snapshot, pod).filter(|node| helps(node)) {
+        return missing_victims(snapshot, pod, node, budgets, findings).ok_or(Refusal::VictimsTerminating);
     }
     // Upstream's minCandidateNodesPercentage and minCandidateNodesAbsolute.
     let enough = (snapshot.nodes.iter().filter(|node| helps(node)).count() / 10).max(100);
@@ -157,6 +157,26 @@ fn node_with_victims<'a>(snapshot: &Snapshot<'a>, pod: &PodInfo) -> Option<&'a N
     let node = snapshot.nodes.iter().find(|node| node.name == nomination.node)?;
     let is_victim = |other: &PodInfo| other.preempted || nomination.victims.contains(&other.uid);
     node.pods.iter().any(|other| other.priority < pod.priority && is_victim(other)).then_some(&**node)
+}
+
+/// The Pods that must go besides the terminating ones, if a preemption on this node may have been interrupted.
+fn missing_victims(
+    snapshot: &Snapshot<'_>,
+    pod: &PodInfo,
+    node: &NodeInfo,
+    budgets: Budgets<'_>,
+    findings: &mut Findings,
+) -> Option<Candidate> {
+    snapshot.nominated.of(pod).filter(|nomination| nomination.is_unconfirmed)?;
+    let index = snapshot.nodes.iter().position(|other| other.name == node.name)?;
+    let class = findings.of(pod, snapshot.nodes.len());
+    let filters = Filters::of(pod, snapshot, class);
+    let (mut trial, mut staying) = (filters.trial(index, class), node.clone());
+    for leaving in node.pods.iter().filter(|other| other.deleting) {
+        trial.remove(leaving);
+        staying.remove(&leaving.uid);
+    }
+    clear(trial, pod, &staying, budgets).ok().filter(|candidate| !candidate.victims.is_empty())
 }
 
 /// The fewest and least important Pods of a node whose removal makes room, or why removing all would not.

@@ -123,6 +123,10 @@ impl Controller {
             return self.clean_history(key, hash, cleanup).await;
         }
         let actions = self.decide(key, &set, &state, now);
+        let observed = set.status.as_ref().and_then(|status| status.observed_generation);
+        if !actions.create.is_empty() && owner::was_deleted(&self.client, &*set, observed).await? {
+            return Ok(());
+        }
         let applied = self.apply(key, &set, spec, state.version, actions).await;
         status.observed_generation = set.metadata.generation;
         let written = self.write_status(key, &set, status).await;

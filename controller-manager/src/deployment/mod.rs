@@ -163,6 +163,11 @@ impl Controller {
         if let Some(delay) = plan.recheck {
             self.queue.add_after(key_of(deployment), delay.unsigned_abs());
         }
+        let creates = plan.writes.iter().any(|write| matches!(write, Write::Create(_)));
+        let observed = deployment.status.as_ref().and_then(|status| status.observed_generation);
+        if creates && owner::was_deleted(&self.client, deployment, observed).await? {
+            return Ok(());
+        }
         for write in plan.writes {
             let (from, written) = match write {
                 Write::Create(set) => {

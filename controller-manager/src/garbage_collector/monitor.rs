@@ -73,6 +73,11 @@ async fn run(collector: Arc<Collector>, resource: Arc<Resource>, listed: oneshot
                 if let Some(listed) = listed.take() {
                     // Nobody waits for a kind that came later.
                     listed.send(()).unwrap_or_default();
+                } else {
+                    collector.kinds.tell(kinds::Event::Interrupted(&resource));
+                    if names_apis {
+                        collector.changed.notify_one();
+                    }
                 }
             }
             Event::Apply(object) => {

@@ -272,6 +272,10 @@ impl<K: Kind> Controller<K> {
 
     /// Makes Pods in batches of 1, 2, 4, …: when the first is refused (a quota), the rest would be too.
     async fn create(&self, key: &NamespacedName, object: &K, set: &ReplicaSet, count: usize) -> anyhow::Result<()> {
+        let observed = set.status.as_ref().and_then(|status| status.observed_generation);
+        if owner::was_deleted(&self.client, object, observed).await? {
+            return Ok(());
+        }
         let api: Api<ApiPod> = Api::namespaced(self.client.clone(), &key.namespace);
         let template = set.spec.template.clone().unwrap_or_default();
         let copies = Copies::new(&self.client, &api, &pod_control::from_template(&template, object))?;

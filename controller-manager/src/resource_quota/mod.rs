@@ -8,6 +8,7 @@ mod totals;
 mod usage;
 mod watches;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use client::{Api, Change, Informer, WorkQueue};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota, ResourceQuotaStatus, Service};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::Client;
-use kube::api::PostParams;
+use kube::api::{ListParams, PostParams};
 
 use self::watches::{Changed, Watches};
 use crate::context::{Context, is_code};
@@ -58,6 +59,12 @@ pub fn start(context: &Arc<Context>) {
     context.kinds.on_event(move |event| match event {
         Event::Discovered => quotas.list().iter().for_each(|quota| to.add(key_of(&**quota))),
         Event::Listed(_) | Event::Written(_) => {}
+        Event::Interrupted(resource) => {
+            let namespaces: HashSet<_> = quotas.list().iter().map(|quota| key_of(&**quota).namespace).collect();
+            for namespace in &namespaces {
+                give_back(&to, &quotas, (&resource.api.group, &resource.api.plural), namespace);
+            }
+        }
         Event::Deleted { resource, namespace } => {
             give_back(&to, &quotas, (&resource.api.group, &resource.api.plural), namespace);
         }
@@ -179,10 +186,10 @@ async fn sync(
         watches.end(|namespace| namespace == key.namespace);
     }
     let (used, failure) = usage::count(client, kinds, (!is_new).then_some(watches), &object, &hard, &before).await;
+    let api: Api<ResourceQuota> = Api::namespaced(client.clone(), &key.namespace);
     if is_new || used != before {
         let status = ResourceQuotaStatus { hard: Some(written(&hard)), used: Some(written(&used)) };
         let counted = ResourceQuota { status: Some(status), ..(*quota).clone() };
-        let api: Api<ResourceQuota> = Api::namespaced(client.clone(), &key.namespace);
         match api.replace_status(&key.name, &PostParams::default(), &counted).await {
             Ok(_) => queue.add_after(key.clone(), SETTLE),
             Err(error) if is_code(&error, 404) => return Ok(()),
@@ -190,8 +197,18 @@ async fn sync(
             Err(error) if is_code(&error, 409) => queue.add_after(key.clone(), GATHER),
             Err(error) => return Err(error).with_context(|| format!("write the status of ResourceQuota {key}")),
         }
+    } else if is_outdated(&api, &quota).await.with_context(|| format!("read ResourceQuota {key}"))? {
+        // The cache may lack the charge for an object that is gone again, and that charge's event queues nothing.
+        queue.add_after(key, SETTLE);
     }
     failure.map_or(Ok(()), Err)
+}
+
+/// Whether the API server has a later version of a cached quota. The controller's role allows a list, but not a get.
+async fn is_outdated(api: &Api<ResourceQuota>, cached: &ResourceQuota) -> client::Result<bool> {
+    let by_name = format!("metadata.name={}", cached.metadata.name.as_deref().unwrap_or_default());
+    let live = api.list(&ListParams::default().fields(&by_name)).await?;
+    Ok(live.iter().any(|live| live.metadata.resource_version != cached.metadata.resource_version))
 }
 
 fn written(amounts: &Amounts) -> std::collections::BTreeMap<String, Quantity> {

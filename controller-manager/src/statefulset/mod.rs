@@ -27,7 +27,7 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSta
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::PostParams;
 use kube::{Client, ResourceExt};
-use plan::{Observed, Warning};
+use plan::{Observed, Step, Warning};
 
 use crate::apply_grace::ApplyGrace;
 use crate::context::{Context, is_code, synced};
@@ -207,6 +207,10 @@ impl Controller {
             self.queue.add_after(key.clone(), delay.unsigned_abs());
         }
         let Some(revisions) = revisions else { return self.write_status(set, plan.status).await };
+        let creates = plan.steps().any(|step| matches!(step, Step::Create(..)));
+        if creates && owner::was_deleted(&self.client, set.object, stored.observed_generation).await? {
+            return Ok(());
+        }
         let executor = steps::Executor { controller: self, key, set, pods: &pods, revisions: &revisions };
         let executed = executor.run(&plan).await;
         let written = self.write_status(set, plan.status).await;

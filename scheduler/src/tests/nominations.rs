@@ -57,6 +57,27 @@ fn a_nomination_survives_a_restart() {
 }
 
 #[test]
+fn an_interrupted_preemption_is_finished_before_its_first_victim_is_gone() {
+    for restarts in [false, true] {
+        let mut cluster = Cluster::with_nodes(&["a"]);
+        cluster.create("one", on("a", sized(0, 1)));
+        cluster.create("two", on("a", sized(1, 1)));
+        cluster.create("urgent", sized(10, 2));
+        cluster.deliver_events();
+        assert!(cluster.attempt());
+        // The nomination and the first eviction pass.
+        let mut refusals = [false, false, true].into_iter();
+        cluster.run_task(0, || refusals.next() == Some(true));
+        assert_eq!(cluster.terminating().len(), 1);
+        if restarts {
+            cluster.restart();
+        }
+        cluster.settle();
+        assert_eq!(cluster.terminating(), ["one", "two"], "{restarts}");
+    }
+}
+
+#[test]
 fn a_nomination_ends_or_moves_when_its_node_is_lost() {
     for node in [None, Some(json!({"spec": {"unschedulable": true}}))] {
         for (nodes, expected) in [(&["a"][..], "pending"), (&["a", "b"], "nominated for b")] {

@@ -79,7 +79,7 @@ pub fn replay(cox: &Path, records: &[Record], replay: Replay<'_>, log: &Path) ->
     let mut outcomes = Vec::new();
     for batch in records.chunks(BATCH) {
         let jobs: Vec<Job<'_>> = batch.iter().map(|record| Job::Replay(record, replay)).collect();
-        outcomes.extend(plane::on_cox(cox, &jobs, replay.restart_interval, log)?);
+        outcomes.extend(plane::on_cox(cox, &jobs, replay.faults, log)?);
     }
     Ok(outcomes)
 }

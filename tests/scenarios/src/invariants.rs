@@ -64,7 +64,7 @@ impl Limits {
 }
 
 impl Checker {
-    /// For controllers that are restarted at this interval.
+    /// For controllers that are restarted at most once in this interval.
     pub fn with_restarts(interval: Option<Duration>) -> Self {
         let restarts = interval.map_or(0, |interval| RATE_WINDOW.unsigned_abs().div_ceil(interval.as_secs().max(1)));
         Self { restarts: restarts as usize, ..Self::default() }

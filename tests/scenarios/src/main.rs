@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser};
 use reference::Programs;
 use scenarios::differential::{self, Recording};
-use scenarios::{Known, Outcome, Record, Replay, Scenario, generate};
+use scenarios::{Faults, Known, Outcome, Record, Replay, Scenario, generate};
 
 const MAX_SEEDS: u64 = 100_000;
 /// The further runs on upstream that must agree before a difference counts.
@@ -74,9 +74,12 @@ struct Ours {
     /// How long the facts may differ without any change
     #[arg(long, value_name = "SECONDS", default_value = "90")]
     timeout: u16,
-    /// Kill and restart the controller manager and the scheduler at this interval
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u16).range(1..))]
-    restart: Option<u16>,
+    /// Make the watches of the controller manager and the scheduler lag, at points that this seed selects
+    #[arg(long, value_name = "SEED")]
+    faults: Option<u64>,
+    /// Also kill both between two of their writes, again and again
+    #[arg(long, requires = "faults")]
+    kills: bool,
     /// A list of known differences to use instead of tests/scenarios/known.txt
     #[arg(long, value_name = "FILE")]
     known: Option<PathBuf>,
@@ -92,9 +95,8 @@ impl Ours {
             Some(file) => Known::parse(&std::fs::read_to_string(file).context("read the file of --known")?)?,
             None => Known::listed()?,
         };
-        let seconds = |seconds: u16| Duration::from_secs(seconds.into());
-        let replay =
-            Replay { known: &known, timeout: seconds(self.timeout), restart_interval: self.restart.map(seconds) };
+        let faults = self.faults.map(|seed| Faults { seed, kills: self.kills });
+        let replay = Replay { known: &known, timeout: Duration::from_secs(self.timeout.into()), faults };
         differential::replay(&self.cox, records, replay, &self.log)
     }
 }

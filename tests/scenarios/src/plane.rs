@@ -12,11 +12,12 @@ use testkit::{Network, Service};
 
 use crate::api::Api;
 use crate::canary::Canary;
+use crate::faults::Faults;
 use crate::generate::priority_classes;
-use crate::kubelet;
 use crate::run::{self, Job, Outcome};
 use crate::step::{NodeSpec, Scenario};
 use crate::world::World;
+use crate::{kubelet, leaders};
 
 /// Scenarios mostly wait, so many run at once.
 const CONCURRENCY: usize = 80;
@@ -47,7 +48,9 @@ pub fn on_upstream(programs: &Programs, scenarios: &[&Scenario]) -> Result<Recor
     let mut reference = Reference::prepare(programs)?;
     reference.start(&MANAGER_FLAGS, &SCHEDULER_FLAGS).context("start upstream's control plane")?;
     let kubeconfig = reference.kubeconfig();
-    let outcomes = access::block_on(&reference.network, async || run_all(&kubeconfig, &jobs, Some(&canary)).await);
+    let outcomes = access::block_on(&reference.network, async || {
+        run_all(&World::new(Api::connect(&kubeconfig).await?), &jobs, Some(&canary)).await
+    });
     reference.check_running()?;
     let log = std::fs::read_to_string(reference.scheduler_log()).context("read the scheduler's log")?;
     Ok(Recorded { outcomes: outcomes?, tied: tied_pods(&log) })
@@ -65,7 +68,7 @@ fn tied_pods(log: &str) -> HashSet<String> {
 }
 
 /// Runs the jobs on a new control plane of `cox`. The components' logs go to the file `log`.
-pub fn on_cox(cox: &Path, jobs: &[Job<'_>], restart_interval: Option<Duration>, log: &Path) -> Result<Vec<Outcome>> {
+pub fn on_cox(cox: &Path, jobs: &[Job<'_>], faults: Option<Faults>, log: &Path) -> Result<Vec<Outcome>> {
     let home = tempfile::Builder::new().prefix("cox-scenarios-").tempdir().context("create a data directory")?;
     let (network, data) = (Network::lonely()?, home.path().join("data"));
     let start = |words: &[&str]| {
@@ -73,30 +76,21 @@ pub fn on_cox(cox: &Path, jobs: &[Job<'_>], restart_interval: Option<Duration>, 
         command.args(words).args(["--node-name", "server", "--node-ip", &network.ip]).arg("--data-dir").arg(&data);
         Service::start(&mut command, log)
     };
-    // A batch has more nodes than the Pod network has ranges.
-    let selection = "--controllers=*,-nodeipam";
-    // Upstream moves no Pods by itself.
-    let manager = ["controller-manager", selection, "--move-pods=false"];
-    let controllers = || anyhow::Ok([start(&["scheduler"])?, start(&manager)?]);
     let (_api_server, kubeconfig) = (start(&["apiserver"])?, data.join("kubeconfig"));
     access::block_on(&network, async || {
         access::wait_for_path(&kubeconfig, "/readyz", || Ok(())).await?;
-        let keep_running = async {
-            loop {
-                let _running = controllers()?;
-                tokio::time::sleep(restart_interval.unwrap_or(Duration::MAX)).await;
-            }
-        };
+        let world = World::new(Api::connect(&kubeconfig).await?);
         tokio::select! {
-            outcomes = run_all(&kubeconfig, jobs, None) => outcomes,
-            failure = keep_running => failure,
+            outcomes = run_all(&world, jobs, None) => outcomes,
+            result = leaders::run(&start, &kubeconfig, &world, faults) => {
+                result.and_then(|()| bail!("the controllers have ended"))
+            }
         }
     })
 }
 
-async fn run_all(kubeconfig: &Path, jobs: &[Job<'_>], canary: Option<&Canary>) -> Result<Vec<Outcome>> {
-    let world = World::new(Api::connect(kubeconfig).await?);
-    let _mock = crate::mock::start(&world).await?;
+async fn run_all(world: &World, jobs: &[Job<'_>], canary: Option<&Canary>) -> Result<Vec<Outcome>> {
+    let _mock = crate::mock::start(world).await?;
     for class in priority_classes() {
         world.api.post("/apis/scheduling.k8s.io/v1/priorityclasses", &class).await?.json()?;
     }

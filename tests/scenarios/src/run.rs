@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::canary::Canary;
 use crate::facts::{self, Facts};
+use crate::faults::{Faults, MAX_HOLD, MIN_TERM};
 use crate::invariants::{Checker, Segment, pending_that_fits};
 use crate::known::Known;
 use crate::mock::WEBHOOK_LABEL;
@@ -33,8 +34,15 @@ pub struct Replay<'a> {
     pub known: &'a Known,
     /// How long the facts of a checkpoint may differ without any change before the replay fails.
     pub timeout: Duration,
-    /// Kills and restarts the controller manager and the scheduler at this interval.
-    pub restart_interval: Option<Duration>,
+    /// What the controller manager and the scheduler must withstand.
+    pub faults: Option<Faults>,
+}
+
+impl Replay<'_> {
+    /// A lagging watch must catch up before the next step. Otherwise upstream too could choose differently.
+    fn quiet(&self) -> Duration {
+        REPLAY_QUIET + self.faults.map_or(Duration::ZERO, |_| MAX_HOLD)
+    }
 }
 
 /// What to do with a scenario.
@@ -69,6 +77,8 @@ pub struct Outcome {
     pub error: Option<String>,
     /// The step in which the scheduler bound each Pod, by `NAMESPACE/NAME`.
     pub bound_in: HashMap<String, usize>,
+    /// The writes after which a leader died.
+    pub last_writes: Vec<String>,
 }
 
 impl Outcome {
@@ -81,7 +91,8 @@ impl Outcome {
     pub fn describe(&self, scenario: &Scenario) -> String {
         let step = scenario.steps.get(self.step).map(|step| json!(step).to_string()).unwrap_or_default();
         let head = format!("{}, step {}: {step:.300}", scenario.header.name, self.step + 1);
-        let details = self.violations.iter().chain(&self.error).chain(&self.differences);
+        let death = self.last_writes.last().map(|write| format!("the last leader died after {write}"));
+        let details = self.violations.iter().chain(&self.error).chain(&self.differences).chain(&death);
         details.fold(head, |text, line| format!("{text}\n    {line}"))
     }
 }
@@ -94,6 +105,7 @@ pub async fn run(scope: &Scope, job: Job<'_>) -> Outcome {
         result = kubelet::run(scope) => result,
     };
     outcome.error = result.err().map(|error| format!("{error:#}")).or(outcome.error);
+    outcome.last_writes = std::mem::take(&mut scope.state.lock().last_writes);
     let bound_in = std::mem::take(&mut scope.state.lock().bound_in).into_iter();
     outcome.bound_in = bound_in.map(|(pod, step)| (format!("{}/{pod}", scope.namespace), step)).collect();
     outcome
@@ -102,8 +114,8 @@ pub async fn run(scope: &Scope, job: Job<'_>) -> Outcome {
 async fn steps(scope: &Scope, job: Job<'_>, outcome: &mut Outcome) -> Result<()> {
     let scenario = job.scenario();
     create_namespace(scope, scenario.steps.iter().any(|step| matches!(step.action, Action::Webhook(_)))).await?;
-    let restart_interval = if let Job::Replay(_, replay) = job { replay.restart_interval } else { None };
-    let (mut checker, mut first) = (Checker::with_restarts(restart_interval), 0);
+    let kills = matches!(job, Job::Replay(_, Replay { faults: Some(Faults { kills: true, .. }), .. }));
+    let (mut checker, mut first) = (Checker::with_restarts(kills.then_some(MIN_TERM)), 0);
     for (index, step) in scenario.steps.iter().enumerate() {
         (outcome.step, scope.state.lock().step) = (index, index);
         let codes = act::perform(scope, &step.action, scenario.header.placement).await?;
@@ -116,7 +128,10 @@ async fn steps(scope: &Scope, job: Job<'_>, outcome: &mut Outcome) -> Result<()>
             Then::Wait(seconds) | Then::Settle(seconds) => sleep(Duration::from_secs(seconds)).await,
         }
         if matches!(step.then, Then::Settle(_)) {
-            settle(scope, job, &codes, outcome).await?;
+            scope.state.lock().waiting_since = Some(Instant::now());
+            let settled = settle(scope, job, &codes, outcome).await;
+            scope.state.lock().waiting_since = None;
+            settled?;
         }
         if matches!(step.then, Then::Settle(_)) || index + 1 == scenario.steps.len() {
             let steps = &scenario.steps[first..=index];
@@ -191,7 +206,7 @@ async fn settle(scope: &Scope, job: Job<'_>, codes: &[u16], outcome: &mut Outcom
         }
         Job::Replay(record, replay) => loop {
             let expected = record.checkpoints.get(outcome.checkpoints.len()).context("the record lacks its facts")?;
-            let is_quiet = wait_until_quiet(scope, REPLAY_QUIET, start + TIMEOUT).await;
+            let is_quiet = wait_until_quiet(scope, replay.quiet(), start + TIMEOUT).await;
             let mut facts = current(scope, scenario.header.placement, codes);
             if !replay.known.differences(expected, &facts).is_empty() {
                 facts.extend(situations::changed_since_recording(&scope.state.lock().objects));

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Result;
 use parking_lot::Mutex;
@@ -69,6 +70,10 @@ pub struct State {
     pub changes: Vec<Change>,
     /// The last change or action.
     pub last_activity: Option<Instant>,
+    /// Since when it has waited for the facts of the current step.
+    pub waiting_since: Option<Instant>,
+    /// The writes after which a leader died.
+    pub last_writes: Vec<String>,
     pub on_start: Start,
     pub on_stop: Stop,
     /// By the Pod's UID.
@@ -120,6 +125,12 @@ impl World {
 
     pub fn scope(&self, namespace: &str) -> Option<Arc<Scope>> {
         self.scopes.lock().get(namespace).cloned()
+    }
+
+    /// The longest time for which a scenario has now been waiting for its facts.
+    pub fn longest_wait(&self) -> Duration {
+        let earliest = self.scopes.lock().values().filter_map(|scope| scope.state.lock().waiting_since).min();
+        earliest.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Returns the future that feeds the scopes with all changes from now on. That ends only with an error.
