@@ -171,7 +171,11 @@ fn restarting_all(input: &Input, status: &PodStatus) -> Verdict {
 fn initialized(input: &Input, status: &PodStatus) -> Verdict {
     let pod = input.pod;
     let inits = spec::init_containers(pod);
-    let done = |c: &Container, s: &ContainerStatus| if spec::is_sidecar(c) { s.started == Some(true) } else { s.ready };
+    // A sidecar that is about to be stopped does not count. Upstream stops it before a running init container ends.
+    let is_stopping = input.terminal || spec::is_deleting(pod);
+    let done = |c: &Container, s: &ContainerStatus| {
+        if spec::is_sidecar(c) { s.started == Some(true) && !is_stopping } else { s.ready }
+    };
     let unknown: Vec<_> = inits.iter().filter(|c| find(status, &c.name).is_none()).map(|c| c.name.as_str()).collect();
     let incomplete: Vec<_> =
         inits.iter().filter(|c| find(status, &c.name).is_some_and(|s| !done(c, s))).map(|c| c.name.as_str()).collect();

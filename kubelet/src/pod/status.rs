@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kubelet_runtime::cri;
+use kubelet_runtime::images::Reference;
 use util::sort::Sort;
 
 use crate::qos;
@@ -256,17 +257,23 @@ fn is_final(input: &Input, old: &ContainerStatus) -> bool {
 }
 
 fn from_run(input: &Input, container: &Container, run: &cri::ContainerStatus) -> ContainerStatus {
-    let image = if run.image.is_empty() { container.image.clone().unwrap_or_default() } else { run.image.clone() };
+    let image = if run.image.is_empty() { container.image.as_deref().unwrap_or_default() } else { &run.image };
     ContainerStatus {
         name: container.name.clone(),
         container_id: Some(container_id(input, &run.id)),
-        image,
+        image: full_name(image),
         image_id: run.image_ref.clone(),
         restart_count: i32::try_from(crate::labels::restart_count(run)).unwrap_or(i32::MAX),
         state: Some(state_of(input, run)),
         user: run.user.as_ref().and_then(user),
         ..ContainerStatus::default()
     }
+}
+
+/// An image's name with its registry and tag, as upstream's runtimes report it. An image ID stays as it is.
+fn full_name(image: &str) -> String {
+    let reference = Reference::parse(image).ok().filter(|_| !image.starts_with("sha256:"));
+    reference.map_or_else(|| image.to_owned(), |reference| reference.to_string())
 }
 
 /// `None` if the image's user has an ID for which the API server would refuse the whole status.

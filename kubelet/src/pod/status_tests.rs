@@ -165,3 +165,30 @@ fn an_eviction_replaces_a_disruption_that_was_called_off() {
     case.previous = serde_json::from_value(condition("True", "TerminationByKubelet")).unwrap();
     assert_eq!(case.compute()["conditions"][0]["status"], "True");
 }
+
+#[test]
+fn a_container_that_has_run_shows_its_images_full_name() {
+    let id = format!("sha256:{}", "a".repeat(64));
+    for (image, expected) in [
+        ("nginx", "docker.io/library/nginx:latest"),
+        ("quay.io/me/app:1", "quay.io/me/app:1"),
+        (&format!("me/app@{id}"), &format!("docker.io/me/app@{id}")),
+        (&id, &id),
+    ] {
+        let mut case = Case::new(&json!({"containers": [{"name": "a", "image": image}]}));
+        assert_eq!(case.compute()["containerStatuses"][0]["image"], image, "while it waits");
+        assert_eq!(case.add("a", ContainerState::Running, 0).compute()["containerStatuses"][0]["image"], expected);
+    }
+}
+
+#[test]
+fn a_pod_that_is_deleted_before_its_last_init_container_ends_shows_no_exit_of_its_main_container() {
+    let init = json!([{"name": "sidecar", "restartPolicy": "Always"}, {"name": "i"}]);
+    let mut case = Case::new(&json!({"initContainers": init, "containers": [{"name": "a"}]}));
+    case.add("sidecar", ContainerState::Running, 0).add("i", ContainerState::Running, 0).compute();
+    case.pod.metadata.deletion_timestamp = Some(crate::time::api_time(1));
+    case.containers[0].state = ContainerState::Exited;
+    assert_eq!(case.summary(), "Pending: running 0 waiting");
+    (case.containers[1].state, case.terminal) = (ContainerState::Exited, true);
+    assert_eq!(case.summary(), "Failed: 0 0 waiting");
+}
