@@ -9,9 +9,11 @@ mod monitor;
 mod mounts;
 mod network;
 mod populator;
+mod proxying;
 mod reader;
 mod storage;
 mod streams;
 mod support;
+mod tour;
 
 use super::COX;
