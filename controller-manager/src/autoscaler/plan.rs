@@ -22,6 +22,9 @@ use crate::sleep::Template;
 const ABLE_TO_SCALE: &str = "AbleToScale";
 const SCALING_ACTIVE: &str = "ScalingActive";
 const SCALING_LIMITED: &str = "ScalingLimited";
+/// Reasons of `AbleToScale` that a later reconcile reads.
+const RESCALING: &str = "Rescaling";
+const FAILED_UPDATE_SCALE: &str = "FailedUpdateScale";
 
 /// The target's scale subresource and what was measured for it.
 #[derive(Debug, Default)]
@@ -110,6 +113,16 @@ pub fn has_scaled_to_zero(status: &HorizontalPodAutoscalerStatus) -> bool {
     status.conditions.iter().flatten().any(|it| it.type_ == SCALED_TO_ZERO && it.status == Status::True.as_str())
 }
 
+fn able_to_scale_reason(status: &HorizontalPodAutoscalerStatus) -> Option<&str> {
+    conditions::find(&status.conditions, ABLE_TO_SCALE)?.reason.as_deref()
+}
+
+/// Whether a rescale is preceded by [`Plan::announcement`]. Requests are waiting for a target that wakes, and the
+/// retries of a refused rescale would make the condition flap.
+pub fn needs_announcement(autoscaler: &HorizontalPodAutoscaler, rescale: &Rescale) -> bool {
+    rescale.from > 0 && autoscaler.status.as_ref().and_then(able_to_scale_reason) != Some(FAILED_UPDATE_SCALE)
+}
+
 /// Decides one reconcile. `observed` is an error if the target's scale could not be read.
 pub fn plan(
     autoscaler: &HorizontalPodAutoscaler,
@@ -143,6 +156,15 @@ impl Plan {
         self.set(SCALED_TO_ZERO, Status::True, "ScaledToZero", "the HPA controller scaled the workload to zero");
     }
 
+    /// The status to store before a rescale. If the leader dies before it stores the result, the next one can tell from
+    /// it that the autoscaler has changed the replica count, and not a user.
+    pub fn announcement(&self) -> HorizontalPodAutoscalerStatus {
+        let mut announced = Self { rescale: None, status: self.status.clone(), events: Vec::new(), ..*self };
+        announced.set(ABLE_TO_SCALE, Status::True, RESCALING, "the HPA controller is updating the target scale");
+        announced.status.desired_replicas = self.status.current_replicas.unwrap_or(0);
+        announced.status
+    }
+
     /// Keeps one replica instead of none, for another stabilization window.
     pub fn stay_awake(&mut self, spec: &Spec, history: &mut History) {
         let Some(Rescale { from, reason, .. }) = self.rescale.take() else { return };
@@ -170,7 +192,7 @@ impl Plan {
         if let Err(error) = result {
             self.warn("FailedRescale", &format!("{summary}; error: {error}"));
             let message = format!("the HPA controller was unable to update the target scale: {error}");
-            return self.set(ABLE_TO_SCALE, Status::False, "FailedUpdateScale", &message);
+            return self.set(ABLE_TO_SCALE, Status::False, FAILED_UPDATE_SCALE, &message);
         }
         if to > 0 {
             self.note_awake();
@@ -186,6 +208,9 @@ impl Plan {
     fn decide(&mut self, spec: &Spec, observed: &Observed, history: &mut History) {
         let current = observed.replicas;
         history.seed(current, self.now);
+        if able_to_scale_reason(&self.status) == Some(RESCALING) && self.status.current_replicas != Some(current) {
+            self.status.last_scale_time = Some(Time(self.now));
+        }
         let message = "the HPA controller was able to get the target's current scale";
         self.set(ABLE_TO_SCALE, Status::True, "SucceededGetScale", message);
         self.status.observed_generation = self.generation;

@@ -10,7 +10,7 @@ use demand::Endpoints;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::plan::{Plan, Rescale};
+use super::plan::{Plan, Rescale, needs_announcement};
 use super::requests::TargetScale;
 use super::start::Start;
 use super::{Controller, Memory, check, message};
@@ -49,7 +49,7 @@ impl Controller {
             let begun = self.begin_pause(key, autoscaler);
             let may_sleep = self.is_idle(autoscaler, &begun).await && {
                 plan.announce_sleep();
-                self.store_status(key, autoscaler, plan.status.clone(), memory).await
+                self.store_status(key, autoscaler, plan.announcement(), memory).await
             };
             if may_sleep {
                 pause = Some(begun);
@@ -59,7 +59,11 @@ impl Controller {
                 plan.stay_awake(&autoscaler.spec, &mut memory.history);
             }
         }
-        let Some(to) = plan.rescale.as_ref().map(|rescale| rescale.to) else { return };
+        let Some(rescale @ &Rescale { to, .. }) = plan.rescale.as_ref() else { return };
+        if needs_announcement(autoscaler, rescale) {
+            // A failure is reported, and must not keep the target from scaling.
+            self.store_status(key, autoscaler, plan.announcement(), memory).await;
+        }
         if scale.replicas() == 0 && counts_requests {
             // After a quick 0 and 1, the controllers might keep the old Pod, or delete it when it serves again.
             self.requests.wait_until_stopped(scale).await;

@@ -5,7 +5,7 @@ use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 
 use super::*;
 use crate::autoscaler::behavior::History;
-use crate::autoscaler::plan::{Observed, Plan, is_observed, plan};
+use crate::autoscaler::plan::{Observed, Plan, is_observed, needs_announcement, plan};
 use crate::sleep::Template;
 
 /// An autoscaler for 1 to 100 replicas at 50% CPU, with `changes` merged into its spec.
@@ -213,6 +213,33 @@ fn failed_scale_requests_are_reported_and_use_no_allowance() {
     assert!(conditions(&refused).starts_with("FailedUpdateScale=False"));
     assert_eq!((&*events(&refused), refused.status.last_scale_time), ("FailedRescale", None));
     assert_eq!(plan(&autoscaler, Ok(&observed(1, 900)), &mut history, at(1)).rescale.unwrap().to, 5);
+}
+
+#[test]
+fn the_next_leader_dates_a_rescale_that_was_announced_and_made() {
+    let mut autoscaler = autoscaler(json!({}));
+    let steady = reconcile(&autoscaler, &observed(2, 50)).status;
+    let first = plan(&autoscaler, Ok(&observed(2, 100)), &mut History::default(), at(0));
+    assert_eq!(first.announcement().desired_replicas, 2);
+    for (status, replicas, expected) in
+        [(first.announcement(), 4, Some(at(9))), (first.announcement(), 2, None), (steady, 4, None)]
+    {
+        autoscaler.status = Some(status);
+        let next = plan(&autoscaler, Ok(&observed(replicas, 50)), &mut History::default(), at(9));
+        assert!(conditions(&next).starts_with("ReadyForNewScale=True"), "{}", conditions(&next));
+        assert_eq!(next.status.last_scale_time.map(|time| time.0), expected, "{replicas}");
+    }
+}
+
+#[test]
+fn the_retry_of_a_refused_rescale_is_not_announced() {
+    let (mut autoscaler, mut history) = (autoscaler(json!({})), History::default());
+    for expected in [true, false] {
+        let mut refused = plan(&autoscaler, Ok(&observed(2, 100)), &mut history, at(0));
+        assert_eq!(needs_announcement(&autoscaler, refused.rescale.as_ref().unwrap()), expected);
+        refused.rescaled(Err("forbidden".to_owned()), &mut history);
+        autoscaler.status = Some(refused.status);
+    }
 }
 
 #[test]
