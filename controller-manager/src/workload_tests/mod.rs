@@ -5,6 +5,7 @@
 
 mod cached;
 mod ended_pods;
+mod interrupted;
 mod many_apps;
 mod max_unavailable;
 mod owners;

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{Config, TokenSettings};
 
 /// Only ends a test that hangs.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
 
@@ -41,6 +41,11 @@ impl Plane {
 
     /// Returns once Pods can be created in the namespace `default`.
     pub async fn with_controllers(controllers: &str) -> Self {
+        Self::with_clients(controllers, |client| client).await
+    }
+
+    /// As [`Self::with_controllers`], with each controller's client passed through `wrap`.
+    pub async fn with_clients(controllers: &str, wrap: impl Fn(Client) -> Client + Send + Sync + 'static) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let keys = dir.path().join("pki");
         let pki = Pki::ensure(&keys, &[], jiff::Timestamp::now()).unwrap();
@@ -63,7 +68,7 @@ impl Plane {
             controllers: controllers.parse().unwrap(),
         };
         let stop = CancellationToken::new();
-        tokio::spawn(crate::run(config, Arc::new(move |name| client_of(&server, name)), stop.clone()));
+        tokio::spawn(crate::run(config, Arc::new(move |name| wrap(client_of(&server, name))), stop.clone()));
         let plane = Self { admin, store, stop, _dir: dir };
         plane.wait_for("/api/v1/namespaces/default/serviceaccounts/default", Value::is_object).await;
         plane
