@@ -50,6 +50,6 @@ pub use config::{Config, Limits, Security, Settings};
 pub use http::Body;
 pub use server::admin::{ADMIN_PATH, ADMIN_USER, AdminHandler};
 pub use server::listener::ConnectionObserver;
-pub use server::revocations::{Issuance, IssuanceHandler, NodeUid};
+pub use server::revocations::{CatchUpHandler, Issuance, IssuanceHandler, NodeUid};
 pub use server::tls_policy::TlsPolicy;
 pub use server::{InProcess, Server, StartError};

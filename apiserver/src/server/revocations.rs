@@ -24,6 +24,7 @@ use views::certificates::v1::CertificateSigningRequest;
 use super::{Server, Shared};
 use crate::http::{BoxError, Response, response};
 use crate::pipeline::Call;
+use crate::pipeline::commit::unavailable;
 
 /// How long a request for the list waits for a change.
 const POLL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -44,9 +45,13 @@ pub type NodeUid = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
 /// Records an issuance, or returns why the requester must not get the certificate. After an error, the signer retries.
 pub type IssuanceHandler = Box<dyn Fn(Issuance) -> BoxFuture<'static, Result<Option<String>, String>> + Send + Sync>;
 
+/// Returns when the server enforces every revocation up to a revision of the store.
+pub type CatchUpHandler = Box<dyn Fn(i64) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
 #[derive(Default)]
 pub struct Hooks {
     issuance: OnceLock<IssuanceHandler>,
+    catch_up: OnceLock<CatchUpHandler>,
     pub renewed: Arc<Notify>,
 }
 
@@ -59,6 +64,11 @@ impl Server {
     /// Only the first call has an effect.
     pub fn set_issuance_handler(&self, handler: IssuanceHandler) {
         self.shared.revocation.issuance.get_or_init(|| handler);
+    }
+
+    /// Only the first call has an effect.
+    pub fn set_revocation_catch_up(&self, handler: CatchUpHandler) {
+        self.shared.revocation.catch_up.get_or_init(|| handler);
     }
 
     /// Notifies one waiter after each [`Self::renew_certificates`].
@@ -93,8 +103,11 @@ pub async fn serve(server: &Shared, parts: &Parts) -> Result<Response, Status> {
     let gate = Arc::clone(server.access.authenticator.revocations());
     let known = parts.uri.query().and_then(|query| query.strip_prefix("known=")).unwrap_or_default().to_owned();
     if known != gate.current().digest {
-        // A server without quorum must not replace a kubelet's list with an older one.
-        server.fresh().await?;
+        // A server that lags or has no quorum must not replace a kubelet's list with an older one.
+        let revision = server.caches.store_revision().await.map_err(unavailable)?;
+        if let Some(catch_up) = server.revocation.catch_up.get() {
+            catch_up(revision).await.map_err(Status::internal)?;
+        }
         return Ok(response::full(StatusCode::OK, "application/json", gate.current().json.clone()));
     }
     let stopping = server.stopping.clone();

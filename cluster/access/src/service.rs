@@ -67,8 +67,9 @@ pub struct Service {
     node: String,
     kv: Arc<dyn Kv>,
     gate: Arc<Gate>,
-    /// Held from reading the list to enforcing it, so that an older list never replaces a newer one.
-    refreshing: Mutex<()>,
+    /// The revision of the list in force. Held from reading a list to enforcing it, so that an older list never
+    /// replaces a newer one.
+    revision: Mutex<i64>,
     /// The IDs of the server's own certificates that are recorded. Held while its files are examined or replaced.
     recorded: Mutex<HashSet<String>>,
     uses: Mutex<BTreeMap<String, i64>>,
@@ -81,7 +82,7 @@ impl Service {
         // The times are only informative, so a damaged file starts them again.
         let uses = state_file::read(&layout.dir().join(crate::DIR).join(USES_FILE)).ok().flatten().unwrap_or_default();
         let (layout, node, uses) = (layout.clone(), node.to_owned(), Mutex::new(uses));
-        Self { layout, node, kv, gate, refreshing: Mutex::default(), recorded: Mutex::default(), uses, changed }
+        Self { layout, node, kv, gate, revision: Mutex::default(), recorded: Mutex::default(), uses, changed }
     }
 
     /// Call this before `server` listens. On return, it enforces all revocations.
@@ -102,6 +103,13 @@ impl Service {
         server.set_issuance_handler(Box::new(move |issuance| {
             let recorder = Arc::clone(&recorder);
             Box::pin(async move { recorder.issue(&issuance).await.map_err(|error| util::error::chain(&*error)) })
+        }));
+        let reader = Arc::clone(&service);
+        server.set_revocation_catch_up(Box::new(move |revision| {
+            let reader = Arc::clone(&reader);
+            // A cancelled request must not release the lock while the list is being saved.
+            let task = tokio::spawn(async move { reader.catch_up(revision).await });
+            Box::pin(async { task.await.map_err(|it| it.to_string())?.map_err(|it| util::error::chain(&*it)) })
         }));
         let running = Arc::clone(&service);
         parts.keep("access", move |stop| {
@@ -145,9 +153,24 @@ impl Service {
         self.refresh().await.map(|_| Value::Null)
     }
 
+    /// Enforces a list that is at least as new as `revision`. Callers that wait at the same time share one read.
+    pub(crate) async fn catch_up(&self, revision: i64) -> Result<()> {
+        let mut enforced = self.revision.lock().await;
+        if *enforced < revision {
+            *enforced = self.enforce_stored_list().await?;
+        }
+        Ok(())
+    }
+
     /// Enforces the store's list, and returns the revision at which it was read.
     async fn refresh(&self) -> Result<i64> {
-        let _refreshing = self.refreshing.lock().await;
+        let mut enforced = self.revision.lock().await;
+        *enforced = self.enforce_stored_list().await?;
+        Ok(*enforced)
+    }
+
+    /// The caller holds `self.revision`.
+    async fn enforce_stored_list(&self) -> Result<i64> {
         let (list, revision) = ledger::list(&*self.kv).await?;
         if list != self.gate.current().list {
             self.gate.set(Arc::new(Snapshot::new(list)));

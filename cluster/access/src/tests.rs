@@ -87,6 +87,19 @@ async fn a_certificate_from_before_a_revocation_stays_revoked_if_its_record_arri
 }
 
 #[tokio::test]
+async fn catching_up_enforces_a_revocation_that_another_server_has_stored() {
+    let fixture = Fixture::new();
+    let (_, before) = ledger::list(&*fixture.store).await.unwrap();
+    fixture.service.catch_up(before).await.unwrap();
+    let name = RevokedName { generation: 1, ..RevokedName::default() };
+    ledger::revoke_name(&*fixture.store, "jane", &name).await.unwrap();
+    for (revision, generation) in [(before, 0), (before + 1, 1)] {
+        fixture.service.catch_up(revision).await.unwrap();
+        assert_eq!(fixture.gate.current().list.generation("jane"), generation);
+    }
+}
+
+#[tokio::test]
 async fn a_revoked_node_needs_a_new_token_and_a_new_node_object() {
     let fixture = Fixture::new();
     let node = NodeCredentials { uid: Some("old".to_owned()), join_tokens: ["old".to_owned()].into() };

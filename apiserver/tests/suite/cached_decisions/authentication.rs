@@ -106,3 +106,19 @@ async fn a_cut_off_server_does_not_distribute_its_revocation_list() {
     servers.b.get(revocation::PATH).await.expect(200);
     servers.needs_the_store(servers.b.get(revocation::PATH)).await;
 }
+
+#[tokio::test]
+async fn a_server_catches_up_before_it_distributes_its_revocation_list() {
+    let servers = Servers::start().await;
+    let gate = servers.b.server.revocations();
+    servers.b.server.set_revocation_catch_up(Box::new(move |revision| {
+        let name = revocation::RevokedName { generation: revision.unsigned_abs(), ..Default::default() };
+        let list = revocation::List { names: [("jane".to_owned(), name)].into(), ..Default::default() };
+        gate.set(revocation::Snapshot::new(list).into());
+        Box::pin(async { Ok(()) })
+    }));
+    let last = create(&servers.a, ACCOUNTS, named("last")).await;
+    let stored: u64 = last["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
+    let list = servers.b.get(revocation::PATH).await.expect(200);
+    assert!(list["names"]["jane"]["generation"].as_u64().unwrap() >= stored, "{list}");
+}
