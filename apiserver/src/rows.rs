@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use api::{Gvk, Gvr, Resource, Table};
 
 use crate::cache::{Caches, ResourceCache};
-use crate::conversion::Webhook;
+use crate::conversion::{BuiltInVersions, Webhook};
 use crate::metrics::OfResource;
 
 /// One served version of a resource.
@@ -19,6 +19,8 @@ pub struct Row {
     pub storage: Arc<Resource>,
     /// The resource's conversion webhook. Entries must pass through [`crate::conversion`] before they are used.
     pub webhook: Option<Arc<Webhook>>,
+    /// Set for a served built-in kind whose versions have different fields.
+    pub versions: Option<BuiltInVersions>,
     /// Whether all objects are stored as this row serves them.
     is_storage: bool,
     /// [`ResourceCache::era`] to which it belongs.
@@ -40,6 +42,7 @@ impl Row {
             cache,
             storage,
             webhook: forms.webhook.clone(),
+            versions: None,
             is_storage,
             era,
             fingerprint: OnceLock::new(),
@@ -115,7 +118,9 @@ impl Rows {
                 let era = row.era == cache.era() && Arc::ptr_eq(&row.cache, &cache);
                 era && Arc::ptr_eq(&row.resource, resource)
             });
-            let row = same.cloned().unwrap_or_else(|| Arc::new(Row::new(resource.clone(), cache)));
+            let row = same.cloned().unwrap_or_else(|| {
+                Arc::new(Row { versions: BuiltInVersions::of(resource, &table), ..Row::new(resource.clone(), cache) })
+            });
             let versions = entry(&mut by_group, &resource.group);
             entry(versions, &resource.version).insert(resource.plural.clone(), row);
         }

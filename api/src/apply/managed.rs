@@ -132,7 +132,13 @@ impl Managed {
             }
         }
         self.0.extend(buckets.into_iter().map(|(bucket, _)| bucket));
-        self.0.extend(updaters);
+        for updater in updaters {
+            // An existing `ancient-changes` can sort after the managers that have just become one.
+            match self.0.iter_mut().find(|entry| entry.manager.is(&updater.manager)) {
+                Some(bucket) => set::union(&mut bucket.fields, updater.fields),
+                None => self.0.push(updater),
+            }
+        }
     }
 
     /// The entries as they are stored; none when nobody owns anything.
@@ -196,4 +202,23 @@ fn encode_entry(entry: Entry) -> Value {
     text("subresource", manager.subresource);
     out.insert("fieldsV1", Value::Object(fields));
     Value::Object(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_managers_join_an_existing_bucket_that_sorts_after_them() {
+        let entry = |name: String| {
+            let fields = [(format!("f:{name}"), json!({}))].into_iter().collect();
+            let manager = Manager { name, applies: false, api_version: "v1".to_owned(), subresource: String::new() };
+            Entry { manager, time: String::new(), fields }
+        };
+        let names = (0..MAX_UPDATE_MANAGERS).map(|index| format!("a{index}")).chain([ANCIENT_CHANGES.to_owned()]);
+        let mut managed = Managed(names.map(entry).collect());
+        managed.bound();
+        let buckets = managed.0.iter().filter(|entry| entry.manager.name == ANCIENT_CHANGES);
+        assert_eq!(buckets.map(|bucket| bucket.fields.len()).collect::<Vec<_>>(), [3]);
+    }
 }

@@ -4,6 +4,7 @@
 //! needs with [`entry`], [`entries`] or [`select`], and renders the results like any other entry. Built-in kinds and
 //! the `None` strategy pass through these unchanged: [`crate::convert`] converts them while they are rendered.
 
+mod built_in;
 mod memo;
 pub mod ownership;
 pub mod review;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 
 use api::{Object, Resource, Status};
 
+pub use built_in::BuiltInVersions;
 pub use memo::{BATCH_OBJECTS, Memo};
 pub use webhook::Webhook;
 

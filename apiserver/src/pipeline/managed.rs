@@ -1,6 +1,6 @@
 //! managedFields: who set which field, kept up to date on every write.
 
-use api::apply::Write;
+use api::apply::{Versions, Write};
 use api::{Gvk, Object, Schema};
 
 use super::{Call, prepare};
@@ -9,7 +9,8 @@ use crate::conversion::ownership::Known;
 /// Runs `f` with the write that a request is, as far as ownership is concerned; the kind is that of what it takes.
 pub fn with<T>(call: &Call<'_>, gvk: &Gvk, schema: &Schema, f: impl FnOnce(&Write<'_>) -> T) -> T {
     let (api_version, manager) = (gvk.api_version(), call.field_manager());
-    let versions = Known::of(call, gvk);
+    let custom = Known::of(call, gvk);
+    let built_in = call.row.versions.as_ref().filter(|_| *gvk == call.row.gvk);
     f(&Write {
         schema,
         api_version: &api_version,
@@ -18,7 +19,7 @@ pub fn with<T>(call: &Call<'_>, gvk: &Gvk, schema: &Schema, f: impl FnOnce(&Writ
         manager: &manager,
         status_apart: call.row.resource.subresource("status").is_some(),
         now: prepare::now(),
-        versions: versions.as_ref().map(|versions| versions as _),
+        versions: custom.as_ref().map(|it| it as &dyn Versions).or(built_in.map(|it| it as _)),
     })
 }
 
