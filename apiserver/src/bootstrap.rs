@@ -102,6 +102,11 @@ const PRIORITIES: [(&str, i64, &str); 2] = [
     ),
 ];
 
+/// Whether every cluster has a PriorityClass of this name.
+pub fn is_system_priority(name: &str) -> bool {
+    PRIORITIES.iter().any(|(known, ..)| *known == name)
+}
+
 /// Creates what every cluster has, and puts the default policy in order.
 pub async fn run(server: &Arc<Shared>) -> Result<(), Failure> {
     standing(server).await?;

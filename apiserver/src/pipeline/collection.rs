@@ -1,8 +1,10 @@
 //! DELETECOLLECTION: a list, each of whose items is deleted by the rules of a single delete.
 
+use std::sync::OnceLock;
+
 use api::{FieldError, Path, Reason, Status};
 use bytes::Bytes;
-use futures::TryStreamExt as _;
+use futures::StreamExt as _;
 
 use super::Call;
 use super::options::{self, DeleteOptions, UNSAFE_DELETION};
@@ -22,9 +24,23 @@ pub async fn delete(call: &Call<'_>, body: &Bytes) -> Result<Response, Status> {
     super::delete::warn(call, &asked);
     let view = call.view()?;
     let page = super::list::page(call, &view).await?;
-    futures::stream::iter(page.items.iter().map(Ok))
-        .try_for_each_concurrent(WORKERS, |item| one(call, &asked, item.namespace(), item.name()))
-        .await?;
+    // After a failure no deletion starts, but none is cancelled: that could leave a Pod marked and not removed.
+    let failure = OnceLock::new();
+    futures::stream::iter(&page.items)
+        .for_each_concurrent(WORKERS, |item| {
+            let (asked, failure) = (&asked, &failure);
+            async move {
+                if failure.get().is_none()
+                    && let Err(status) = one(call, asked, item.namespace(), item.name()).await
+                {
+                    failure.get_or_init(|| status);
+                }
+            }
+        })
+        .await;
+    if let Some(status) = failure.into_inner() {
+        return Err(status);
+    }
     // No selector can be matched against an unreadable object.
     if !view.selects() {
         for object in call.row.cache.unreadable.in_namespace(call.namespace) {

@@ -11,13 +11,14 @@ use json::{Value, json};
 use super::along::Along;
 use super::attempts::{self, Attempt};
 use super::commit::{self, Prepared, Removal};
-use super::deletion_plan::{Step, plan};
+use super::deletion_plan::{Step, effective_options, plan};
 use super::observe::Committed;
 use super::options::DeleteOptions;
 use super::update::decoded;
 use super::{Call, unreadable};
 use crate::admission::{self, builtin};
 use crate::allocate::claims;
+use crate::bootstrap;
 use crate::cache::Cached;
 use crate::conversion;
 use crate::http::{Response, response};
@@ -36,6 +37,11 @@ pub async fn delete(call: &Call<'_>, body: &Bytes) -> Result<Response, Status> {
     let asked = DeleteOptions::read(call, body)?;
     if asked.is_unsafe() {
         unreadable::authorize_unsafe_delete(call).await?;
+    }
+    let (group, resource) = (&call.row.gvr.group, &call.row.gvr.resource);
+    if group == "scheduling.k8s.io" && resource == "priorityclasses" && bootstrap::is_system_priority(call.name) {
+        let why = "this is a system priority class and cannot be deleted";
+        return Err(Status::forbidden(group, resource, call.name, why));
     }
     warn(call, &asked);
     let outcome = run(call, &asked).await?;
@@ -113,17 +119,20 @@ async fn attempt(
         check_before_marking(call, asked, &old, &cached)?;
     }
     check_preconditions(call, asked, &old, &cached)?;
-    // Each attempt is admitted: the write that came between may be one that protects the object.
-    if is_eviction {
-        builtin::delete(call, &old)?;
-    } else {
-        admission::delete(call, asked, &old).await?;
-    }
     let (new, step) = plan(call, asked, &old)?;
+    // Each attempt is admitted: the write that came between may be one that protects the object. A pending deletion is
+    // not sent to webhooks again, which may be terminating with the object.
+    if is_eviction || step == Step::Pending {
+        builtin::delete(call, &old)?;
+    } else if call.verb == "deletecollection" {
+        admission::delete(call, asked, &old).await?;
+    } else {
+        admission::delete(call, &effective_options(&call.row.resource, asked, &old, &new), &old).await?;
+    }
     let (server, row, dry_run) = (call.server, call.row, call.params.dry_run || asked.is_dry_run());
     let unwritten = |outcome| Ok(Attempt::Unwritten(Progress::Done(outcome)));
     let written = match step {
-        Step::Nothing => return unwritten(Outcome::Marked(cached)),
+        Step::Pending | Step::Nothing => return unwritten(Outcome::Marked(cached)),
         Step::Mark if dry_run => {
             let prepared = Prepared::converted(call, new).await?;
             return unwritten(Outcome::Marked(prepared.dry(server, row, cached.revision)?));

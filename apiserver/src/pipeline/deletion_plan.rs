@@ -14,7 +14,9 @@ const FOREGROUND: &str = "foregroundDeletion";
 /// What to do with an object that is to be deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It is already on its way.
+    /// An earlier deletion waits for the grace period or a namespace's content, and this one has no effect on it.
+    Pending,
+    /// It is already marked as this deletion would mark it.
     Nothing,
     /// Store it with deletionTimestamp and finalizers.
     Mark,
@@ -41,10 +43,10 @@ fn plan_at(resource: &Resource, asked: &DeleteOptions, old: &Object, now: i64) -
         return Ok((new, Step::Mark));
     }
     if has_content(resource, old) {
-        return Ok((new, Step::Nothing));
+        return Ok((new, Step::Pending));
     }
     let seconds = match grace(resource, asked, &mut new, now)? {
-        Graceful::Pending => return Ok((new, Step::Nothing)),
+        Graceful::Pending => return Ok((new, Step::Pending)),
         Graceful::Seconds(seconds) => Some(seconds),
         Graceful::No => None,
     };
@@ -63,6 +65,17 @@ fn plan_at(resource: &Resource, asked: &DeleteOptions, old: &Object, now: i64) -
         }
     };
     Ok((new, step))
+}
+
+/// The options of a single deletion as policies and webhooks see them. A Pod's first has its effective grace period.
+pub fn effective_options(resource: &Resource, asked: &DeleteOptions, old: &Object, new: &Object) -> DeleteOptions {
+    let is_first = resource.hooks.grace.is_some() && !object::is_terminating(old);
+    let grace_period_seconds = if is_first { grace_period(new) } else { asked.grace_period_seconds };
+    DeleteOptions { grace_period_seconds, ..asked.clone() }
+}
+
+fn grace_period(object: &Object) -> Option<i64> {
+    object::at(object, &["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64)
 }
 
 /// Whether `metadata.finalizers` or, in a namespace, `spec.finalizers` are left.
@@ -106,7 +119,7 @@ fn grace(resource: &Resource, asked: &DeleteOptions, object: &mut Object, now: i
         mark(object, now.saturating_add(seconds), seconds);
         return Ok(Graceful::Seconds(seconds));
     }
-    let running = object::at(object, &["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64).unwrap_or(0);
+    let running = grace_period(object).unwrap_or(0);
     if running == 0 {
         return Ok(Graceful::No);
     }
@@ -181,12 +194,12 @@ mod tests {
         let pods = table.get(&api::Gvr::new("", "v1", "pods")).unwrap();
         // The Pod was first deleted at 1000, and it is now 1010.
         for (running, wanted, step, end, seconds) in [
-            (30, None, Step::Nothing, 1030, 30),
-            (30, Some(60), Step::Nothing, 1030, 30),
+            (30, None, Step::Pending, 1030, 30),
+            (30, Some(60), Step::Pending, 1030, 30),
             (30, Some(20), Step::Mark, 1020, 20),
             (30, Some(5), Step::Mark, 1010, 1),
             (30, Some(-1), Step::Mark, 1010, 1),
-            (1, Some(-1), Step::Nothing, 1001, 1),
+            (1, Some(-1), Step::Pending, 1001, 1),
             (30, Some(0), Step::MarkAndRemove, 1010, 0),
             (0, None, Step::Remove, 1000, 0),
             (0, Some(30), Step::Remove, 1000, 0),

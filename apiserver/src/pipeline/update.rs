@@ -39,7 +39,7 @@ pub async fn update(call: &Call<'_>, body: &Bytes) -> Result<Response, Status> {
         match put(call, &object, creates).await {
             // Another client created or deleted the object first.
             Err(status) if status.is(Reason::AlreadyExists) => {}
-            Err(status) if is_gone(call, &status) && matches!(object::resource_version(&object), "" | "0") => {}
+            Err(status) if is_gone(call, &status) => {}
             done => return done,
         }
     }
@@ -53,12 +53,12 @@ pub fn is_gone(call: &Call<'_>, status: &Status) -> bool {
 
 /// Replaces the stored object. If there is none and the kind `creates` on update, creates it.
 async fn put(call: &Call<'_>, object: &Object, creates: bool) -> Result<Response, Status> {
-    if creates && current(call).await?.is_none() {
-        return create(call, object.clone()).await;
-    }
     let asked = object::resource_version(object).to_owned();
     if !asked.is_empty() && asked.parse::<u64>().is_err() {
         return Err(Status::unexpected(format!("strconv.ParseUint: parsing {asked:?}: invalid syntax")));
+    }
+    if creates && current(call).await?.is_none() {
+        return create(call, object.clone()).await;
     }
     let change = |old: &Object| {
         let mut new = object.clone();
@@ -70,11 +70,9 @@ async fn put(call: &Call<'_>, object: &Object, creates: bool) -> Result<Response
 }
 
 async fn create(call: &Call<'_>, mut object: Object) -> Result<Response, Status> {
-    if !object::resource_version(&object).is_empty() && object::resource_version(&object) != "0" {
-        let (group, resource) = (&call.row.gvr.group, &call.row.gvr.resource);
-        return Err(Status::not_found(group, resource, call.name));
-    }
     check_uid(call, &object, &Object::new())?;
+    // Unlike a create, an update may name a version of an object that does not exist.
+    object::metadata_mut(&mut object).remove("resourceVersion");
     call.may_create().await?;
     managed::note(call, &mut object, None);
     let created = super::create::store(call, object).await?;

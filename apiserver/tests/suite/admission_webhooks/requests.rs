@@ -129,6 +129,58 @@ async fn a_webhook_sees_the_user_the_options_and_dry_runs() {
 }
 
 #[tokio::test]
+async fn a_webhook_sees_a_pods_effective_grace_period_and_no_pending_deletion() {
+    let cluster = cluster().await;
+    let mut bound = pod("bound");
+    bound["spec"]["nodeName"] = json!("n");
+    for pod in [bound, pod("unbound"), pod("listed")] {
+        cluster.post(PODS, &pod.to_string()).await.expect(201);
+    }
+    cluster.post("/api/v1/namespaces", &named("team")).await.expect(201);
+    let webhook = Webhook::start(|_, _| allow()).await;
+    configure(&cluster, VALIDATING, &[webhook.hook("validate", &["pods", "namespaces"])]).await;
+    for (path, expected) in [
+        ("default/pods/unbound?gracePeriodSeconds=9", vec![json!(0)]),
+        ("default/pods/bound", vec![json!(30)]),
+        ("default/pods/bound", vec![]),
+        ("default/pods/bound?gracePeriodSeconds=25", vec![json!(25)]),
+        ("default/pods", vec![Value::Null]),
+        ("team", vec![Value::Null]),
+        ("team", vec![]),
+    ] {
+        cluster.delete(&format!("/api/v1/namespaces/{path}")).await.expect(200);
+        let seen: Vec<_> = webhook.take().iter().map(|(_, it)| it["options"]["gracePeriodSeconds"].clone()).collect();
+        assert_eq!(seen, expected, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_in_a_collection_cancels_no_earlier_deletion() {
+    let cluster = cluster().await;
+    for name in ["a", "b", "c", "refused"] {
+        cluster.post(PODS, &pod(name).to_string()).await.expect(201);
+    }
+    // Only the other Pods have to wait for a webhook, so the refusal comes first.
+    let slow = Server::start(|request: http::Request<Bytes>| async move {
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        reply(&json::from_slice(request.body()).unwrap(), allow())
+    })
+    .await;
+    let only = |expression: &str| json!({"matchConditions": [{"name": "only", "expression": expression}]});
+    let waiting = hook("slow", &["pods"], json::from_str(&slow.client_config("/")).unwrap());
+    let webhook = Webhook::start(|_, _| deny("no")).await;
+    let hooks = [
+        with(waiting, only("request.name != 'refused'")),
+        with(webhook.hook("deny", &["pods"]), only("request.name == 'refused'")),
+    ];
+    configure(&cluster, VALIDATING, &hooks).await;
+    cluster.delete(PODS).await.expect(400);
+    let left = cluster.get(PODS).await.expect(200);
+    let names: Vec<_> = left["items"].as_array().unwrap().iter().map(|pod| &pod["metadata"]["name"]).collect();
+    assert_eq!(names, [&json!("refused")]);
+}
+
+#[tokio::test]
 async fn denials_and_warnings_reach_the_client() {
     let cluster = cluster().await;
     cluster.config_map("kept", "{}").await;
