@@ -127,7 +127,9 @@ pub(crate) async fn targets(session: &Session, args: &Args, words: &[String]) ->
     // As in kubectl, `rollout restart statefulset` means every StatefulSet of the namespace.
     let allows_bare_type = args.verb.starts_with("rollout ");
     let mut targets = Vec::new();
-    for Named { resource, names } in named(session, words).await? {
+    let all = named(session, words).await?;
+    let has_several_types = all.len() > 1;
+    for Named { resource, names } in all {
         if names.is_empty() && !by_selector && !allows_bare_type {
             bail!("resource(s) were provided, but no name was specified");
         }
@@ -151,10 +153,15 @@ pub(crate) async fn targets(session: &Session, args: &Args, words: &[String]) ->
         let namespace = if in_all_namespaces { "" } else { session.namespace.as_str() };
         let query = selectors(args);
         let list = session.list(&resource.path(namespace), &query).await;
-        let mut list = list.map_err(|error| list_error(error, &resource, args))?;
+        let list = list.map_err(|error| list_error(error, &resource, args));
+        // As with a bad file, the other types are used, and the command fails later.
+        let Some(mut list) = (if has_several_types { args.failures.keep(list) } else { Some(list?) }) else { continue };
         for item in list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default() {
             targets.push(Target::of(&resource, with_type(&resource, item)));
         }
+    }
+    if targets.is_empty() {
+        args.failures.check()?;
     }
     Ok(targets)
 }

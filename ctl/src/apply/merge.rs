@@ -7,8 +7,21 @@ pub(crate) fn three_way(original: Option<&Value>, modified: &Value, current: &Va
     let mut patch = changes(current, modified);
     if let Some(original) = original {
         merge(&mut patch, deletions(original, modified));
+        drop_repeated_nulls(&mut patch, original, modified);
     }
     Value::Object(patch)
+}
+
+/// A null removes its field only when it is new in the manifest. Afterwards the field is left to others.
+fn drop_repeated_nulls(patch: &mut Map, original: &Value, modified: &Value) {
+    patch.retain(|key, value| match (value, original.get(key), modified.get(key)) {
+        (_, Some(Value::Null), Some(Value::Null)) => false,
+        (Value::Object(inner), Some(original), Some(modified)) if !inner.is_empty() => {
+            drop_repeated_nulls(inner, original, modified);
+            !inner.is_empty()
+        }
+        _ => true,
+    });
 }
 
 /// The merge patch from one object to another.
@@ -91,5 +104,13 @@ mod tests {
         assert_eq!(three_way(Some(&original), &modified, &current), expected);
         assert_eq!(three_way(None, &modified, &modified), json!({}));
         assert_eq!(two_way(&json!({"a": 1, "b": 1}), &json!({"b": 2})), json!({"a": null, "b": 2}));
+    }
+
+    #[test]
+    fn a_null_removes_its_field_only_once() {
+        let (manifest, current) = (json!({"spec": {"replicas": null}}), json!({"spec": {"replicas": 3}}));
+        assert_eq!(three_way(Some(&current), &manifest, &current), manifest);
+        assert_eq!(three_way(Some(&json!({"spec": {}})), &manifest, &current), manifest);
+        assert_eq!(three_way(Some(&manifest), &manifest, &current), json!({}));
     }
 }

@@ -156,14 +156,13 @@ async fn patched(
         if dry == DryRun::Client {
             return Ok((patch.result(current).map_err(|status| anyhow!(status.message))?, true));
         }
-        let before = resource_version(&current);
         // A conflict over the version that we named ourselves is no reason to delete the object.
         let is_unpatchable = |error: &anyhow::Error| {
             has_reason(error, "Invalid") || (has_reason(error, "Conflict") && !patch.needs_version())
         };
         match session.patch(&query.on(&target.path()), patch.content_type(), &patch.body_for(&current)).await {
             Ok(object) => {
-                let is_changed = resource_version(&object) != before || dry == DryRun::Server;
+                let is_changed = object != current || dry == DryRun::Server;
                 return Ok((object, is_changed));
             }
             Err(error) if has_reason(&error, "Conflict") && attempt < RETRIES => {
@@ -188,8 +187,4 @@ async fn patched(
         }
     }
     unreachable!("the last attempt returns")
-}
-
-fn resource_version(object: &Value) -> String {
-    object.pointer("/metadata/resourceVersion").and_then(Value::as_str).unwrap_or_default().to_owned()
 }

@@ -1,6 +1,6 @@
 //! `delete`: by name, selector or file; waits until the objects are gone.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use json::{Value, json};
@@ -19,7 +19,7 @@ pub(super) const FLAGS: &str = "
       --now                   Same as --grace-period=1
       --cascade[=background]  How to delete dependents: background (default), foreground or orphan
       --wait                  Wait until the objects are gone (default true)
-      --timeout=              How long to wait for each object (default: no limit)
+      --timeout=              How long to wait for all objects (default: no limit)
       --ignore-not-found      Do not fail if an object does not exist
       --raw=                  Send a DELETE request to this API path
   -i, --interactive           List the objects and ask for confirmation first
@@ -34,6 +34,10 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let timeout = args.timeout("timeout")?;
     if args.on("all-namespaces") && !args.on("all") && !args.has("selector") && !args.has("field-selector") {
         bail!("a resource cannot be retrieved by name across all namespaces");
+    }
+    if args.on("all") && target::has_selector(args) {
+        let flag = if target::label_selector(args).is_some() { "selector" } else { "field-selector" };
+        bail!("cannot set --all and --{flag} at the same time");
     }
     let targets = target::targets(&session, args, &args.words).await?;
     if targets.is_empty() {
@@ -52,7 +56,8 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     if args.on("interactive") && !confirm(&targets)? {
         return output::line("deletion is cancelled");
     }
-    let ignores = args.on("ignore-not-found") || args.on("all") || args.has("selector");
+    let is_listed = args.on("all") || target::has_selector(args);
+    let ignores = if is_listed { args.on_unless_off("ignore-not-found") } else { args.on("ignore-not-found") };
     let mut deleted = Vec::new();
     let mut has_failed = false;
     for target in targets {
@@ -72,12 +77,28 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     if DryRun::of(args)? == DryRun::No {
         suggest_revoking(&session, deleted.iter().map(|(target, _)| target)).await;
     }
+    if has_failed || args.failures.has_failed() {
+        return Err(Exit(1).into());
+    }
     if args.on_unless_off("wait") && DryRun::of(args)? == DryRun::No {
-        for (target, uid) in &deleted {
-            until_gone(&session, target, uid, timeout).await?;
+        wait_for_all(&session, &deleted, timeout).await?;
+    }
+    Ok(())
+}
+
+/// Waits until the objects with these UIDs are gone. A user may have the right to delete them and none to read them.
+async fn wait_for_all(session: &Session, deleted: &[(Target, String)], timeout: Option<Duration>) -> Result<()> {
+    let began = Instant::now();
+    for (target, uid) in deleted {
+        match until_gone(session, target, uid, timeout.map(|timeout| timeout.saturating_sub(began.elapsed()))).await {
+            Err(error) if has_reason(&error, "Forbidden") || has_reason(&error, "MethodNotAllowed") => {
+                eprintln!("Warning: cannot wait until {} is gone: {}", target.shown(), crate::error::text(&error));
+                break;
+            }
+            result => result?,
         }
     }
-    if has_failed { Err(Exit(1).into()) } else { Ok(()) }
+    Ok(())
 }
 
 /// Points out that deleting a Node does not shut its machine out, if the cluster can revoke certificates.
@@ -194,7 +215,7 @@ pub(super) fn said(target: &Target, how: &str) -> String {
 async fn one(session: &Session, args: &Args, target: &Target, options: &Value) -> Result<String> {
     let dry = DryRun::of(args)?;
     let answer = match dry {
-        DryRun::Client => target.get(session).await?,
+        DryRun::Client => Value::Null,
         DryRun::Server => {
             let mut options = options.clone();
             options["dryRun"] = json!(["All"]);

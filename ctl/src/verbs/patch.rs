@@ -68,8 +68,8 @@ pub(super) async fn patch(args: &Args) -> Result<()> {
     let dry = DryRun::of(args)?;
     let mut told = Told::new(args)?;
     for_each(&session, args, &args.words, async |target| {
-        let before = target.get(&session).await?;
         if dry == DryRun::Client {
+            let before = target.get(&session).await?;
             let object = patched(args, &target.resource, before, content_type, &body)?;
             // kubectl does not say of this one that it was a trial.
             return match told.has_form() {
@@ -78,12 +78,14 @@ pub(super) async fn patch(args: &Args) -> Result<()> {
             };
         }
         let suffix = args.get("subresource").map(|s| format!("/{s}")).unwrap_or_default();
+        let before = session.get(&format!("{}{suffix}", target.path())).await?;
         let query = write_query(args, dry, "kubectl-patch")?;
         let uri = query.on(&format!("{}{suffix}", target.path()));
         let object = session.bytes(http::Method::PATCH, &uri, JSON, Some((content_type, body.clone()))).await;
         let object = object.map_err(|error| if args.has("patch-file") { error } else { with_typed_patch(error) })?;
         let mut object: Value = json::from_slice(&object).context("the response to the patch is not JSON")?;
-        let is_same = same(&before, &object);
+        // The version is no guide: a dry run keeps it, and so does the removal of the last finalizer.
+        let is_same = before == object;
         if let Some(cause) = change_cause(args) {
             let record = json!({"metadata": {"annotations": {CHANGE_CAUSE: cause}}});
             let recorded = session.patch(&query.on(&target.path()), "application/merge-patch+json", &record).await?;
@@ -155,12 +157,6 @@ async fn local(args: &Args, content_type: &str, body: &[u8]) -> Result<()> {
         told.did(target, "patched", &patched(args, &target.resource, object, content_type, body)?)
     })
     .await
-}
-
-/// Whether two states of an object are the same but for what each write changes.
-fn same(before: &Value, after: &Value) -> bool {
-    let version = |object: &Value| object.pointer("/metadata/resourceVersion").cloned();
-    version(before) == version(after)
 }
 
 pub(super) async fn replace_verb(args: &Args) -> Result<()> {

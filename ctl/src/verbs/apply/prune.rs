@@ -67,6 +67,13 @@ pub(super) fn check(args: &Args) -> Result<()> {
              --all flag. If you did not mean to prune all resources, specify a label selector"
         );
     }
+    if args.on("prune") && args.on("force") {
+        bail!("--force cannot be used with --prune");
+    }
+    // Such objects lack the annotation that marks an object as applied, so they would stay.
+    if args.on("prune") && args.on("server-side") {
+        bail!("--prune is in alpha and doesn't currently work on objects created by server-side apply");
+    }
     Ok(())
 }
 
@@ -122,8 +129,11 @@ pub(crate) async fn candidates(
         bail!("no objects passed to {}", args.verb);
     }
     let mut found = Vec::new();
+    // The files may have lost their last object in the namespace that the command names.
+    let mut namespaces = visited.namespaces.clone();
+    namespaces.extend(session.is_namespace_given.then(|| session.namespace.clone()));
     // The empty namespace stands for cluster-scoped resources.
-    for namespace in visited.namespaces.iter().map(String::as_str).chain([""]) {
+    for namespace in namespaces.iter().map(String::as_str).chain([""]) {
         for resource in resources.iter().filter(|resource| resource.is_namespaced != namespace.is_empty()) {
             let list = session.list(&resource.path(namespace), &target::selectors(args)).await;
             let mut list = list.with_context(|| failure(resource))?;

@@ -135,6 +135,10 @@ fn remembers(entry: &Value, operation: &str) -> bool {
 
 /// Gives the annotation an owner of its own, so that it stays; `None` when there is nothing to do.
 async fn remembered(session: &Session, args: &Args, target: &Target, object: &Value) -> Result<Option<Value>> {
+    // The server keeps the annotation up to date for no other manager.
+    if args.get("field-manager").is_some_and(|manager| manager != OWN) {
+        return Ok(None);
+    }
     let annotation = object.pointer("/metadata/annotations").and_then(|a| a.get(LAST_APPLIED));
     let Some(annotation) = annotation.filter(|_| !entries(object).iter().any(|e| remembers(e, "Apply"))) else {
         return Ok(None);
