@@ -129,9 +129,14 @@ impl Adoption {
 /// # Errors
 /// The owner cannot be read.
 pub async fn was_deleted<K: Owner>(client: &Client, owner: &K, observed: Option<i64>) -> anyhow::Result<bool> {
-    if observed != owner.meta().generation {
-        return Ok(false);
-    }
+    Ok(observed == owner.meta().generation && is_deleted(client, owner).await?)
+}
+
+/// As [`was_deleted`], for an owner without a generation.
+///
+/// # Errors
+/// The owner cannot be read.
+pub async fn is_deleted<K: Owner>(client: &Client, owner: &K) -> anyhow::Result<bool> {
     let (namespace, name) = (owner.namespace().unwrap_or_default(), owner.name_any());
     let found = Api::<K>::namespaced(client.clone(), &namespace).get_opt(&name).await;
     let found = found.with_context(|| format!("read {} {namespace}/{name}", K::kind(&())))?;

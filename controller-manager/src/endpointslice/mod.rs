@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 
 use crate::context::{Context, is_code};
 use crate::indexes::selecting_pod;
+use crate::owner;
 use crate::pods::Pod;
 use crate::trigger_time::{TriggerTimes, annotate};
 
@@ -182,6 +183,9 @@ impl Controller {
         let pods = selected_pods(context, &service);
         let triggered = self.times.look(key, &service, &pods);
         let mut plan = plan::plan(&service, &pods, &existing, |name| context.nodes.get("", name), shares.as_ref());
+        if !plan.create.is_empty() && owner::is_deleted(&self.client, &*service).await? {
+            return Ok(());
+        }
         plan.create.iter_mut().chain(&mut plan.update).for_each(|slice| annotate(&mut slice.metadata, triggered));
         let warnings = std::mem::take(&mut plan.warnings);
         let applied = self.slices.apply(&api, key, plan).await;

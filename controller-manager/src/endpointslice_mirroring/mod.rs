@@ -61,6 +61,9 @@ async fn sync(
     let by_hand = service.filter(|service| service.spec.as_ref().is_some_and(|spec| spec.selector.is_none()));
     let (Some(endpoints), Some(_)) = (endpoints, by_hand) else { return slices.delete_all(&api, key, &existing).await };
     let mut plan = plan::plan(&endpoints, &existing);
+    if !plan.create.is_empty() && crate::owner::is_deleted(client, &*endpoints).await? {
+        return Ok(());
+    }
     for Warning { reason, message } in plan.warnings.drain(..) {
         recorder.about(&*endpoints, EventType::Warning, reason, message);
     }
