@@ -68,6 +68,8 @@ pub struct Config {
     pub other_features: Vec<String>,
     /// The traffic that the node's Ingress and service proxy count, which the kubelet reports to the autoscaler.
     pub demand: demand::Ledger,
+    /// Where background work reports its failures.
+    pub failures: util::failures::Failures,
     /// `pods/UID/…` lie below.
     pub root_dir: PathBuf,
     /// The path by which plugins know `root_dir`; upstream's `--root-dir`.
@@ -231,6 +233,7 @@ impl Config {
             component_labels: std::collections::BTreeMap::new(),
             other_features: Vec::new(),
             demand: demand::Ledger::default(),
+            failures: util::failures::Failures::default(),
             root_dir: root_dir.to_owned(),
             public_dir: root_dir.to_owned(),
             mounted_from: None,

@@ -207,6 +207,7 @@ mod tests {
             disabled: Vec::new(),
             history: Default::default(),
             demand: Default::default(),
+            failures: Default::default(),
         };
         Place { layout, listener, address, machine, url: format!("https://{address}") }
     }

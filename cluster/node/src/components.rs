@@ -57,6 +57,7 @@ pub fn runtime_config(layout: &Layout, args: &CoreArgs) -> kubelet_runtime::Conf
 /// How the kubelet of a cluster's directory is set up.
 pub fn kubelet_config(layout: &Layout, machine: &Machine) -> Result<kubelet::Config> {
     let mut config = kubelet::Config::new(&machine.name, machine.ip, &layout.kubelet());
+    config.failures = machine.failures.clone();
     config.secondary_ip = machine.secondary_ip;
     config.external_ip = machine.external_ip;
     config.other_features.push(ingress::plan::nodes::FEATURE.to_owned());
@@ -121,6 +122,7 @@ pub async fn runtime(layout: &Layout, machine: &Machine, args: &NodeArgs) -> Res
         None => {
             let config = kubelet_runtime::Config {
                 patience,
+                failures: machine.failures.clone(),
                 mtu: machine.pod_network.mtu,
                 requires_cni: machine.plugin.is_awaited(),
                 network_role: crate::network_plugin::role(machine),

@@ -59,6 +59,8 @@ pub struct Machine {
     pub history: HistoryArgs,
     /// The traffic of autoscaled Services, which this machine's Ingress, service proxy and kubelet share.
     pub demand: demand::Ledger,
+    /// The background work that has failed on this machine, for `cox status`.
+    pub failures: util::failures::Failures,
 }
 
 impl Machine {
@@ -232,6 +234,7 @@ pub fn machine(args: &NodeArgs) -> Result<Machine> {
         disabled: Vec::new(),
         history: HistoryArgs::default(),
         demand: demand::Ledger::default(),
+        failures: util::failures::Failures::default(),
     })
 }
 

@@ -23,6 +23,8 @@ pub enum NetworkRole {
 
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// Where background work reports its failures.
+    pub failures: util::failures::Failures,
     /// DIR/runtime: images, sandboxes and containers.
     pub root: PathBuf,
     /// The directory of the image store, if the core shares another core's instead of having one in `root`.
@@ -63,6 +65,7 @@ impl Config {
     /// The usual places below a cluster's data directory.
     pub fn new(data_directory: &std::path::Path, cluster_id: &str) -> Config {
         Config {
+            failures: util::failures::Failures::default(),
             root: data_directory.join("runtime"),
             image_root: None,
             transient: false,

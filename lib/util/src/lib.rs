@@ -1,11 +1,13 @@
-//! Small text formats that components share, addresses, sorting, atomic file replacement and a command's output.
+//! Small text formats that components share, addresses, sorting, access to files and a command's output.
 //! This crate knows nothing of the Kubernetes API, so the store and the container runtime can use it.
 
 pub mod addresses;
 pub mod cidr;
 pub mod duration;
 pub mod error;
+pub mod failures;
 pub mod file;
+pub mod fs;
 pub mod output;
 pub mod percent;
 pub mod private_file;
