@@ -144,6 +144,15 @@ impl Fault {
     }
 }
 
+/// As [`Path::is_dir`], but a failed probe is an error.
+pub(crate) fn is_dir(path: &Path) -> Result<bool, Error> {
+    match fs::metadata(path) {
+        Ok(metadata) => Ok(metadata.is_dir()),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
+        Err(error) => Err(Error::Io { operation: format!("inspect {}", path.display()), source: error.into() }),
+    }
+}
+
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

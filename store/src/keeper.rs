@@ -178,11 +178,11 @@ pub fn newest(config: &Config, disk: &dyn Disk) -> Result<(PathBuf, State), Erro
     let sled_cache = config.sled_cache_bytes;
     let state = match snapshot::newest(disk, &snapshots) {
         Ok(Some(state)) => state,
-        Ok(None) => from_sled(&sled_path, sled_cache).unwrap_or_default(),
-        Err(error @ Error::NewerFormat { .. }) => return Err(error),
+        Ok(None) => from_sled(&sled_path, sled_cache)?.unwrap_or_default(),
+        Err(error @ (Error::NewerFormat { .. } | Error::Io { .. })) => return Err(error),
         // Every snapshot is damaged: without sled's copy that is the end.
         Err(error) => {
-            let state = from_sled(&sled_path, sled_cache).ok_or(error)?;
+            let state = from_sled(&sled_path, sled_cache)?.ok_or(error)?;
             snapshot::set_aside(disk, &snapshots, &snapshot::list(disk, &snapshots)?)?;
             state
         }
@@ -190,17 +190,23 @@ pub fn newest(config: &Config, disk: &dyn Disk) -> Result<(PathBuf, State), Erro
     Ok((snapshots, state))
 }
 
-/// sled's copy, when it is whole. Damage is said.
-fn from_sled(path: &std::path::Path, cache_bytes: u64) -> Option<State> {
+/// sled's copy, when it is whole. Damage is logged, and a failed system call is an error.
+fn from_sled(path: &std::path::Path, cache_bytes: u64) -> Result<Option<State>, Error> {
     match sled_state::load(path, cache_bytes) {
         Ok(state) => {
             let index = state.as_ref().map(|state| state.applied_index);
             tracing::info!(index, "store: no snapshot found; checked the sled copy");
-            state
+            Ok(state)
+        }
+        // A damaged offset gives EINVAL.
+        Err(sled_state::Fault::Io(error) | sled_state::Fault::Sled(sled::Error::Io(error)))
+            if error.raw_os_error().is_some_and(|number| number != libc::EINVAL) =>
+        {
+            Err(io_error(format!("read {}", path.display()))(error))
         }
         Err(error) => {
             tracing::warn!(%error, "store: cannot use the sled copy");
-            None
+            Ok(None)
         }
     }
 }

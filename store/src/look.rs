@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::core::state::State;
 use crate::core::ticks::Timing;
-use crate::disk::{Disk as _, RealDisk};
+use crate::disk::{Disk as _, RealDisk, is_dir};
 use crate::engine::{Engine, Nobody, Start};
 use crate::kv::Error;
 use crate::snapshot;
@@ -44,7 +44,7 @@ pub struct MemberState {
 
 /// As [`look`], but also for one of several members.
 pub fn look_at_member(dir: &Path, scratch: &Path) -> Result<MemberState, Error> {
-    if !["log", "snapshots"].iter().any(|sub| dir.join(sub).is_dir()) {
+    if !is_dir(&dir.join("log"))? && !is_dir(&dir.join("snapshots"))? {
         let missing = io::Error::new(io::ErrorKind::NotFound, "no store found");
         return Err(io_error(format!("read {}", dir.display()))(missing));
     }
@@ -72,7 +72,7 @@ fn copy(dir: &Path, scratch: &Path) -> io::Result<()> {
     for (sub, ending) in [("snapshots", ".snap"), ("log", ".wal")] {
         let (from, to) = (dir.join(sub), scratch.join(sub));
         disk.create_dir(&to)?;
-        let mut names = if from.is_dir() { disk.list(&from)? } else { Vec::new() };
+        let mut names = if from.try_exists()? { disk.list(&from)? } else { Vec::new() };
         names.retain(|name| name.ends_with(ending));
         // The last segment may still grow: it is read when the ones before it are.
         names.sort();

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::core::cluster::Member;
-use crate::disk::{Disk, RealDisk};
+use crate::disk::{Disk as _, RealDisk, is_dir};
 use crate::kv::Error;
 use crate::store::{Ids, lock};
 use crate::wal::record::{self, Kind, Parsed};
@@ -21,29 +21,36 @@ pub struct Remains {
     pub members: Vec<Member>,
 }
 
-/// Whose store is in `dir`, from whatever is whole; nothing where nothing is.
-pub fn remains(dir: &Path) -> Remains {
+/// Whose store is in `dir`, from whatever is whole; nothing where nothing is. A failed read is an error.
+pub fn remains(dir: &Path) -> Result<Remains, Error> {
     let disk = RealDisk::default();
-    let log = dir.join("log");
-    // Each segment repeats it.
-    let segments = disk.list(&log).unwrap_or_default();
-    let identity = segments.iter().rev().find_map(|name| identity(&disk, &log.join(name)));
-    let snapshots = dir.join("snapshots");
-    let mut described = snapshot::list(&disk, &snapshots).unwrap_or_default().into_iter().rev();
-    let described =
-        described.find_map(|index| snapshot::description(&disk, &snapshots.join(snapshot::file_name(index))).ok());
+    let (log, snapshots) = (dir.join("log"), dir.join("snapshots"));
+    let (mut identity, mut described) = (None, None);
+    if is_dir(&log)? {
+        let names = disk.list(&log).map_err(io_error(format!("list {}", log.display())))?;
+        // Each segment repeats it.
+        let mut segments = names.iter().filter(|name| segment::number_of(name).is_some()).map(|name| log.join(name));
+        while let (None, Some(path)) = (&identity, segments.next_back()) {
+            identity = identity_in(&disk.read(&path).map_err(io_error(format!("read {}", path.display())))?);
+        }
+    }
+    let mut indexes = if is_dir(&snapshots)? { snapshot::list(&disk, &snapshots)? } else { Vec::new() };
+    while let (None, Some(index)) = (&described, indexes.pop()) {
+        described = match snapshot::description(&disk, &snapshots.join(snapshot::file_name(index))) {
+            Err(error @ Error::Io { .. }) => return Err(error),
+            other => other.ok(),
+        };
+    }
     let members = described.map(|state| state.cluster.members.values().cloned().collect());
-    Remains {
+    Ok(Remains {
         ids: identity.as_ref().map(|identity| Ids { cluster: identity.cluster, member: identity.member }),
         members: members.or(identity.map(|identity| identity.founders)).unwrap_or_default(),
-    }
+    })
 }
 
-fn identity(disk: &dyn Disk, path: &Path) -> Option<Identity> {
-    segment::number_of(path.file_name()?.to_str()?)?;
-    let file = disk.read(path).ok()?;
-    let header = Header::decode(&file).ok()?;
-    match record::parse(&file, header.salt, header.number, segment::HEADER) {
+fn identity_in(file: &[u8]) -> Option<Identity> {
+    let header = Header::decode(file).ok()?;
+    match record::parse(file, header.salt, header.number, segment::HEADER) {
         Parsed::Record(record) if record.kind == Kind::Identity => {
             decode_identity(record.payload).ok().map(|(identity, _)| identity)
         }
@@ -57,15 +64,21 @@ pub fn set_aside(dir: &Path) -> Result<Option<PathBuf>, Error> {
     let disk = RealDisk::default();
     let _lock = lock(dir)?;
     // The log goes first: without one there is no store.
-    let parts = [dir.join("log"), dir.join("snapshots"), sled_state::path(dir)];
-    if !parts.iter().any(|part| part.exists()) {
+    let mut parts = Vec::new();
+    for part in [dir.join("log"), dir.join("snapshots"), sled_state::path(dir)] {
+        if part.try_exists().map_err(io_error(format!("inspect {}", part.display())))? {
+            parts.push(part);
+        }
+    }
+    if parts.is_empty() {
         return Ok(None);
     }
-    let unused = (1..).map(|number: u32| dir.join(format!("damaged-{number}"))).find(|aside| !aside.exists());
-    let Some(aside) = unused else { unreachable!("numbers do not end") };
+    let names = disk.list(dir).map_err(io_error(format!("list {}", dir.display())))?;
+    let unused = (1..).map(|number: u32| format!("damaged-{number}")).find(|name| !names.contains(name));
+    let Some(aside) = unused.map(|name| dir.join(name)) else { unreachable!("numbers do not end") };
     let moved = || -> io::Result<()> {
         disk.create_dir(&aside)?;
-        for part in parts.iter().filter(|part| part.exists()) {
+        for part in &parts {
             disk.rename(part, &aside.join(part.file_name().unwrap_or_default()))?;
         }
         disk.sync_dir(&aside)?;
@@ -87,18 +100,32 @@ mod tests {
         let member = |id: u64| Member { id, peer_urls: vec![format!("http://h:{id}")], ..Default::default() };
         let beginning = Beginning::Founder { cluster: 7, member: 2, members: vec![member(2), member(3)] };
         let config = Config { dir: dir.path().to_owned(), beginning, ..Config::default() };
-        assert!(remains(dir.path()).ids.is_none() && set_aside(dir.path()).unwrap().is_none());
+        assert!(remains(dir.path()).unwrap().ids.is_none() && set_aside(dir.path()).unwrap().is_none());
         Store::open(config.clone()).unwrap().close().await;
         let segment = dir.path().join("log").join(segment::file_name(1));
         let mut bytes = std::fs::read(&segment).unwrap();
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         bytes[end] ^= 1;
         std::fs::write(&segment, bytes).unwrap();
-        let found = remains(dir.path());
+        let found = remains(dir.path()).unwrap();
         assert_eq!(found.ids, Some(Ids { cluster: 7, member: 2 }));
         assert_eq!(found.members, [member(2), member(3)]);
         let aside = set_aside(dir.path()).unwrap().unwrap();
-        assert!(aside.join("log").is_dir() && remains(dir.path()).ids.is_none());
+        assert!(aside.join("log").is_dir() && remains(dir.path()).unwrap().ids.is_none());
         assert!(!crate::is_there(dir.path()).unwrap());
+    }
+
+    #[test]
+    fn a_store_that_cannot_be_read_is_neither_empty_nor_damaged() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, snapshots) = (RealDisk::default(), dir.path().join("snapshots"));
+        std::os::unix::fs::symlink(&snapshots, &snapshots).unwrap();
+        assert!(crate::has_data(dir.path()).is_err() && remains(dir.path()).is_err());
+        std::fs::remove_file(&snapshots).unwrap();
+        crate::restore(dir.path(), crate::core::state::State::default()).unwrap();
+        let newer = snapshots.join(snapshot::file_name(1));
+        std::os::unix::fs::symlink(&newer, &newer).unwrap();
+        assert!(matches!(snapshot::newest(&disk, &snapshots), Err(Error::Io { .. })));
+        assert_eq!(snapshot::list(&disk, &snapshots).unwrap(), [0, 1]);
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use crate::core::state::State;
-use crate::disk::{Disk as _, RealDisk};
+use crate::disk::{Disk as _, RealDisk, is_dir};
 use crate::kv::Error;
 use crate::snapshot;
 use crate::store::lock;
@@ -34,5 +34,5 @@ pub fn restore(dir: &Path, mut state: State) -> Result<(), Error> {
 pub fn has_data(dir: &Path) -> Result<bool, Error> {
     let snapshots = dir.join("snapshots");
     // A later snapshot without a log is what remains of a store that lost its log.
-    Ok(crate::is_there(dir)? || (snapshots.is_dir() && snapshot::list(&RealDisk::default(), &snapshots)? == [0]))
+    Ok(crate::is_there(dir)? || (is_dir(&snapshots)? && snapshot::list(&RealDisk::default(), &snapshots)? == [0]))
 }

@@ -81,7 +81,7 @@ pub fn discard(path: &Path) -> Result<(), Fault> {
 
 /// The state that was saved last; `None` when there is none.
 pub fn load(path: &Path, cache_bytes: u64) -> Result<Option<State>, Fault> {
-    if !path.exists() {
+    if !path.try_exists()? {
         return Ok(None);
     }
     guarded(|| Copy::open(path, cache_bytes)?.load())

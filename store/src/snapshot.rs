@@ -351,7 +351,7 @@ fn first_block(payload: Bytes) -> Result<(u64, State), Malformed> {
 }
 
 /// The newest snapshot that is whole. Damaged ones are said and set aside; `None` when there never was one, an error
-/// when all are damaged.
+/// when all are damaged, or when one cannot be read.
 pub fn newest(disk: &dyn Disk, dir: &Path) -> Result<Option<State>, Error> {
     let mut damage = None;
     let indexes = list(disk, dir)?;
@@ -361,8 +361,8 @@ pub fn newest(disk: &dyn Disk, dir: &Path) -> Result<Option<State>, Error> {
                 set_aside(disk, dir, &indexes[indexes.len() - newer..])?;
                 return Ok(Some(state));
             }
-            // Nothing is wrong with it: a state before it would be a step back that nobody asked for.
-            Err(error @ Error::NewerFormat { .. }) => return Err(error),
+            // It may be intact: a state before it would be a step back that nobody asked for.
+            Err(error @ (Error::NewerFormat { .. } | Error::Io { .. })) => return Err(error),
             Err(error) => {
                 tracing::warn!(%error, "skipping an unusable snapshot");
                 damage.get_or_insert(error);

@@ -1,6 +1,6 @@
 //! Takes a snapshot of a server's store, whether the server is running or stopped and the store embedded or external.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -173,7 +173,7 @@ impl Scratch {
     fn new(parent: &Path) -> Result<Self> {
         let path = parent.join("store-copy");
         let prepare = || {
-            fs::create_dir_all(parent)?;
+            util::fs::create_dir_all(parent)?;
             let lock = File::create(path.with_extension("lock"))?;
             lock.lock()?;
             kubelet_runtime::remove_tree(&path).map(|()| lock)

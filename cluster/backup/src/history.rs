@@ -3,13 +3,14 @@
 //! The server writes one file and `cox backup save` another, so neither needs a lock. A missing or damaged file counts
 //! as empty: it must not keep a backup from being taken. `control_plane::overview` reads them too.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use api::cron;
 use datadir::layout::Layout;
 use datadir::state_file;
 use jiff::{SignedDuration, Timestamp};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::s3;
@@ -72,8 +73,9 @@ pub struct Scheduled {
 }
 
 impl Scheduled {
-    pub fn read(layout: &Layout) -> Option<Self> {
-        state_file::read(&layout.scheduled_backups()).ok()?
+    /// `None` if the record is missing or damaged. A failed read is an error, because retention depends on the record.
+    pub fn read(layout: &Layout) -> Result<Option<Self>> {
+        read_unless_damaged(&layout.scheduled_backups())
     }
 
     pub fn write(&self, layout: &Layout) -> Result<()> {
@@ -89,17 +91,21 @@ impl Scheduled {
     }
 }
 
+fn read_unless_damaged<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+    Ok(util::fs::read(path)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+}
+
 /// The backups that `cox backup save` took, oldest first.
-pub fn manual(layout: &Layout) -> Vec<Entry> {
-    state_file::read(&layout.manual_backups()).ok().flatten().unwrap_or_default()
+pub fn manual(layout: &Layout) -> Result<Vec<Entry>> {
+    Ok(read_unless_damaged(&layout.manual_backups())?.unwrap_or_default())
 }
 
 pub fn add_manual(layout: &Layout, entry: Entry) -> Result<()> {
-    let mut entries = manual(layout);
+    let mut entries = manual(layout)?;
     entries.retain(|other| other.location != entry.location);
     entries.push(entry);
     let path = layout.manual_backups();
-    std::fs::create_dir_all(layout.dir().join("run")).with_context(|| format!("write {}", path.display()))?;
+    util::fs::create_dir_all(layout.dir().join("run")).with_context(|| format!("write {}", path.display()))?;
     state_file::write(&path, &&entries[entries.len().saturating_sub(MAX_MANUAL)..])
 }
 
@@ -111,9 +117,14 @@ pub struct Status {
 }
 
 impl Status {
-    /// Returns `None` for an agent, and for a process that takes no backups.
+    /// Returns `None` for an agent, and for a process that takes no backups. An unreadable record is a problem.
     pub fn read(layout: &Layout) -> Option<Self> {
-        Some(Self::of(&Scheduled::read(layout)?, manual(layout).last(), Timestamp::now()))
+        let scheduled = state_file::read::<Scheduled>(&layout.scheduled_backups()).transpose()?;
+        let status = scheduled.and_then(|it| Ok(Self::of(&it, manual(layout)?.last(), Timestamp::now())));
+        Some(status.unwrap_or_else(|error| Self {
+            summary: "unknown".to_owned(),
+            problem: Some(format!("cannot check the backups: {error:#}")),
+        }))
     }
 
     fn of(scheduled: &Scheduled, manual: Option<&Entry>, now: Timestamp) -> Self {
@@ -191,5 +202,15 @@ mod tests {
             let status = Status::of(&record, manual.as_ref(), at(now));
             assert_eq!((status.summary.as_str(), status.problem.as_deref()), (summary, problem));
         }
+    }
+
+    #[test]
+    fn an_unreadable_record_is_an_error_and_a_problem() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::create(dir.path()).unwrap();
+        assert!(Scheduled::read(&layout).unwrap().is_none() && Status::read(&layout).is_none());
+        util::fs::create_dir_all(layout.scheduled_backups()).unwrap();
+        assert!(Scheduled::read(&layout).is_err());
+        assert!(Status::read(&layout).unwrap().problem.unwrap().starts_with("cannot check the backups"));
     }
 }

@@ -20,11 +20,11 @@ pub mod save;
 pub mod schedule;
 pub mod snapshots;
 
-use std::fs::{self, File};
+use std::fs::{File, FileType};
 use std::io;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use config::backup_target::Location;
 use datadir::layout::Layout;
 pub use volume_transfer::count;
@@ -43,19 +43,19 @@ pub fn default_folder(layout: &Layout) -> Location {
     Location::Path(layout.dir().join(FOLDER))
 }
 
-/// The names of the local-path volumes in `storage`, sorted.
+/// The names of the local-path volumes in `storage`, sorted. An entry that cannot be inspected counts as one, so that
+/// its copy reports the error.
 pub fn volume_names(storage: &Path) -> Result<Vec<String>> {
-    let entries = match fs::read_dir(storage) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        other => other.and_then(Iterator::collect::<io::Result<Vec<_>>>),
+    let is_volume = |entry: &util::fs::Entry| {
+        // A volume whose size is enforced is a file.
+        let fits = |kind: FileType| kind.is_dir() || kind.is_file() && entry.path.extension().is_none();
+        match entry.kind.is_symlink() {
+            true => util::fs::metadata(&entry.path).map_or(true, |found| found.is_some_and(|it| fits(it.file_type()))),
+            false => fits(entry.kind),
+        }
     };
-    let entries = entries.with_context(|| format!("list {}", storage.display()))?;
-    // A volume whose size is enforced is a file.
-    let is_volume = |path: &Path| path.is_dir() || path.is_file() && path.extension().is_none();
-    let names = entries.iter().filter(|it| is_volume(&it.path())).filter_map(|it| it.file_name().into_string().ok());
-    let mut names: Vec<String> = names.filter(|name| name.starts_with(VOLUME_PREFIX)).collect();
-    names.sort();
-    Ok(names)
+    let names = util::fs::list(storage)?.into_iter().filter(is_volume).filter_map(|it| it.name.into_string().ok());
+    Ok(names.filter(|name| name.starts_with(VOLUME_PREFIX)).collect())
 }
 
 /// Eight hex digits that identify a cluster by its first CA's public key, which no renewal or rotation changes.
@@ -67,4 +67,20 @@ fn cluster_fingerprint(lineage: &[String]) -> Option<String> {
 /// Makes a file's content, or the names in a directory, durable.
 fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_volume_that_cannot_be_inspected_is_not_left_out() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("pvc-good")).unwrap();
+        std::os::unix::fs::symlink("pvc-loop", dir.path().join("pvc-loop")).unwrap();
+        std::os::unix::fs::symlink("nothing", dir.path().join("pvc-dangling")).unwrap();
+        assert_eq!(volume_names(dir.path()).unwrap(), ["pvc-good", "pvc-loop"]);
+        assert!(volume_names(&dir.path().join("pvc-loop")).is_err());
+    }
 }

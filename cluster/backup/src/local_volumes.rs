@@ -32,7 +32,7 @@ impl fmt::Display for LocalVolume {
 
 /// The names of the volumes that a restored cluster finds in `storage`. It gets the deleted ones back too.
 pub(crate) fn available(storage: &Path) -> Result<Vec<String>> {
-    let deleted = volume_storage::deleted_volumes(storage).into_iter().map(|record| record.volume);
+    let deleted = volume_storage::deleted_volumes(storage)?.into_iter().map(|record| record.volume);
     Ok(volume_names(storage)?.into_iter().chain(deleted).collect())
 }
 
@@ -41,8 +41,8 @@ pub(crate) fn available(storage: &Path) -> Result<Vec<String>> {
 /// The claims come from the kubelet's records, or else from a server's store if that can be read.
 pub fn list(layout: &Layout) -> Result<Vec<LocalVolume>> {
     let storage = layout.dir().join(STORAGE);
-    let entries = std::fs::read_dir(&storage).into_iter().flatten().flatten();
-    let set_aside = entries.filter(|it| it.file_name().to_string_lossy().starts_with("replaced-")).map(|it| it.path());
+    let entries = util::fs::list(&storage)?.into_iter();
+    let set_aside = entries.filter(|it| it.name.to_string_lossy().starts_with("replaced-")).map(|it| it.path);
     let mut volumes = Vec::new();
     for folder in std::iter::once(storage.clone()).chain(set_aside) {
         for name in volume_names(&folder)? {
@@ -50,7 +50,7 @@ pub fn list(layout: &Layout) -> Result<Vec<LocalVolume>> {
             volumes.push(LocalVolume { path: folder.join(&name), name, claim });
         }
     }
-    for record in volume_storage::deleted_volumes(&storage) {
+    for record in volume_storage::deleted_volumes(&storage)? {
         let claim = Some(format!("{}/{}, which is deleted", record.namespace, record.claim));
         let path = storage.join(volume_api::DELETED_DIRECTORY).join(&record.volume);
         volumes.push(LocalVolume { name: record.volume, claim: claim.filter(|_| !record.claim.is_empty()), path });

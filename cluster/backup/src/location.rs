@@ -2,16 +2,17 @@
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use config::backup_target::{Location, prefix};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use nix::libc::{EACCES, ELOOP, ENOENT, ENOTDIR};
 
 use crate::archive;
-use crate::encryption::Key;
+use crate::encryption::{self, Key};
 use crate::s3::{self, Download, S3};
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
@@ -27,12 +28,21 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// Returns `None` unless the file exists and begins as a backup does.
-    pub fn of_file(path: PathBuf) -> Option<Self> {
-        let metadata = fs::metadata(&path).ok().filter(|it| it.is_file() && !is_partial(&path))?;
-        let modified = metadata.modified().ok().and_then(|time| time.try_into().ok());
-        let is_backup = archive::is_backup(File::open(&path).ok()?);
-        is_backup.then_some(Self { location: Location::Path(path), bytes: metadata.len(), modified })
+    /// Returns `None` unless the file exists, begins as a backup does, and this user may read it.
+    pub fn of_file(path: &Path) -> Result<Option<Self>> {
+        let read = || -> io::Result<Option<Self>> {
+            let (metadata, mut head) = (fs::metadata(path)?, Vec::new());
+            if metadata.is_file() && !is_partial(path) {
+                File::open(path)?.take(encryption::MAGIC.len() as u64).read_to_end(&mut head)?;
+            }
+            let modified = metadata.modified().ok().and_then(|time| time.try_into().ok());
+            let listed = Self { location: Location::Path(path.to_owned()), bytes: metadata.len(), modified };
+            Ok(archive::is_backup(&head[..]).then_some(listed))
+        };
+        match read() {
+            Err(error) if matches!(error.raw_os_error(), Some(ENOENT | ENOTDIR | ELOOP | EACCES)) => Ok(None),
+            other => other.with_context(|| format!("read {}", path.display())),
+        }
     }
 }
 
@@ -40,15 +50,15 @@ impl Listed {
 pub trait Access {
     /// The content of the backup. A folder is an error.
     fn open(&self, s3: &s3::Options) -> Result<Box<dyn Read + Send>>;
-    /// The backups in this directory, or all objects directly under this prefix.
-    fn list(&self, s3: &s3::Options) -> Result<Vec<Listed>>;
+    /// The backups in this directory, or all objects directly under this prefix. An unreadable file is an error item.
+    fn list(&self, s3: &s3::Options) -> Result<Vec<Result<Listed>>>;
     /// Removes the file or object.
     fn remove(&self, s3: &s3::Options) -> Result<()>;
 }
 
 impl Access for Location {
     fn open(&self, s3: &s3::Options) -> Result<Box<dyn Read + Send>> {
-        if self.is_folder() {
+        if self.try_is_folder()? {
             bail!("it is a folder, not a backup\nhint: `cox backup list {self}` shows the backups in it");
         }
         Ok(match self {
@@ -61,12 +71,13 @@ impl Access for Location {
         })
     }
 
-    fn list(&self, s3: &s3::Options) -> Result<Vec<Listed>> {
+    fn list(&self, s3: &s3::Options) -> Result<Vec<Result<Listed>>> {
         match self {
             Self::Stream => bail!("standard input cannot be listed"),
             Self::Path(dir) => {
-                let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-                Ok(paths.into_iter().filter_map(Listed::of_file).collect())
+                // A missing directory is an error: the destination may be unmounted.
+                fs::metadata(dir)?;
+                Ok(util::fs::list(dir)?.iter().filter_map(|entry| Listed::of_file(&entry.path).transpose()).collect())
             }
             Self::S3 { bucket, key } => {
                 let objects = S3::new(bucket, s3)?.list(&prefix(key))?.into_iter();
@@ -75,7 +86,7 @@ impl Access for Location {
                     bytes: object.bytes,
                     modified: object.modified,
                 });
-                Ok(listed.collect())
+                Ok(listed.map(Ok).collect())
             }
         }
     }

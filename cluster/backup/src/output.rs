@@ -39,19 +39,19 @@ enum Sink {
 }
 
 /// Whether what is written there cannot be taken back. Renaming a file over a device would replace the device.
-pub fn is_stream(location: &Location) -> bool {
-    match location {
+pub fn is_stream(location: &Location) -> io::Result<bool> {
+    Ok(match location {
         Location::Stream => true,
-        Location::Path(path) => fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()),
+        Location::Path(path) => util::fs::metadata(path)?.is_some_and(|metadata| !metadata.is_file()),
         Location::S3 { .. } => false,
-    }
+    })
 }
 
 impl Output {
     pub fn create(location: &Location, s3: &s3::Options) -> Result<Self> {
         let sink = match location {
             Location::Stream => Sink::Stream(io::stdout().as_fd().try_clone_to_owned()?.into()),
-            Location::Path(path) if is_stream(location) => Sink::Stream(OpenOptions::new().write(true).open(path)?),
+            Location::Path(path) if is_stream(location)? => Sink::Stream(OpenOptions::new().write(true).open(path)?),
             Location::Path(path) => Sink::File(PartialFile::create(path)?),
             Location::S3 { bucket, key } => Sink::S3(Box::new(Upload::new(S3::new(bucket, s3)?, key))),
         };
@@ -174,7 +174,7 @@ struct PartialFile {
 impl PartialFile {
     fn create(path: &Path) -> Result<Self> {
         // The target of a symbolic link is replaced, not the link.
-        let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
+        let path = util::fs::optional(fs::canonicalize(path))?.map_or_else(|| std::path::absolute(path), Ok)?;
         let mut partial = path.clone().into_os_string();
         partial.push(PARTIAL);
         let partial = PathBuf::from(partial);
@@ -194,8 +194,9 @@ impl PartialFile {
     }
 }
 
-pub fn is_same_disk(first: &Path, second: &Path) -> bool {
-    matches!((first.metadata(), second.metadata()), (Ok(first), Ok(second)) if first.dev() == second.dev())
+/// False if one of them is absent.
+pub fn is_same_disk(first: &Path, second: &Path) -> io::Result<bool> {
+    Ok(util::fs::metadata(first)?.zip(util::fs::metadata(second)?).is_some_and(|(a, b)| a.dev() == b.dev()))
 }
 
 /// Fails unless `reserve` stays free after `bytes` more. The deleted volumes in `storage` give way first.
@@ -220,17 +221,21 @@ pub fn require_room(disk: &Statvfs, reserve: u64, bytes: u64, storage: Option<&P
 
 /// Removes the partial files in `dir` whose names begin with `prefix`, which killed processes left.
 pub fn remove_all_abandoned(dir: &Path, prefix: &str) {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let paths = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix)).map(|it| it.path());
+    // After a failure they stay until the next backup.
+    let entries = util::fs::list(dir).unwrap_or_default().into_iter();
+    let paths = entries.filter(|entry| entry.name.to_string_lossy().starts_with(prefix)).map(|it| it.path);
     paths.filter(|path| is_partial(path)).for_each(|path| remove_abandoned(&path));
 }
 
-/// Removes a partial file unless a process is still writing it.
+/// Removes a partial file unless a process may still be writing it.
 fn remove_abandoned(partial: &Path) {
     let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
-    let file = OpenOptions::new().write(true).custom_flags(flags).open(partial);
-    if !file.is_ok_and(|file| matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock))) {
-        // Usually there is none.
+    let is_abandoned = match OpenOptions::new().write(true).custom_flags(flags).open(partial) {
+        Ok(file) => !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)),
+        // A link, a pipe or another user's file is not one of ours.
+        Err(error) => matches!(error.raw_os_error(), Some(nix::libc::ELOOP | nix::libc::ENXIO | nix::libc::EACCES)),
+    };
+    if is_abandoned {
         drop(fs::remove_file(partial));
     }
 }

@@ -33,9 +33,9 @@ pub(crate) fn store(
     })
 }
 
-/// Whether the location is known to hold a repository.
-pub(crate) fn exists(location: &Location, s3: &s3::Options) -> bool {
-    store(location, s3, |it| it).and_then(|store| volume_repository::exists(&*store)).unwrap_or(false)
+/// Whether the location holds a repository.
+pub(crate) fn exists(location: &Location, s3: &s3::Options) -> Result<bool> {
+    volume_repository::exists(&*store(location, s3, |it| it)?)
 }
 
 /// Opens a repository for a command that restores or verifies.

@@ -7,8 +7,6 @@ mod live;
 mod lost;
 mod survey;
 
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -119,7 +117,7 @@ pub fn require_server(layout: &Layout) -> Result<()> {
     let dir = layout.dir().display();
     if store::has_data(&layout.store())? || ExternalEtcd::saved(layout)?.is_some() {
         Ok(())
-    } else if layout.pki().join("ca.crt").exists() && !layout.pki().join("ca.key").exists() {
+    } else if util::fs::exists(layout.pki().join("ca.crt"))? && !util::fs::exists(layout.pki().join("ca.key"))? {
         bail!("{dir} belongs to an agent, which does not have the cluster's state\nhint: run this on a server")
     } else {
         bail!("there is no cluster in {dir}\nhint: pass --data-dir if it is elsewhere")
@@ -154,9 +152,9 @@ fn attempt(request: &Request<'_>, incremental: Option<&Incremental>, restarts: &
     let cluster = ca.context("pki/ca.crt is not a valid certificate")?;
     let series = Series::new(request.occasion, request.node, &cluster);
     let mut location = request.destination.clone();
-    if location.is_folder() || request.occasion == Occasion::Scheduled {
+    if location.try_is_folder()? || request.occasion == Occasion::Scheduled {
         if let Location::Path(dir) = &location {
-            let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+            let created = util::fs::create_dir_all_with_mode(dir, 0o700);
             created.with_context(|| format!("create {}", dir.display()))?;
             output::remove_all_abandoned(dir, &Series::start(request.occasion, request.node));
         }
@@ -189,8 +187,8 @@ fn attempt(request: &Request<'_>, incremental: Option<&Incremental>, restarts: &
         survey: &survey,
         node: request.node,
         storage: &storage,
-        pods: &pods_dir(request.layout),
-        can_restart: !output::is_stream(&location),
+        pods: &pods_dir(request.layout)?,
+        can_restart: !output::is_stream(&location)?,
         restarts,
         live,
         nodes: &nodes,
@@ -235,15 +233,17 @@ fn reserve(disk: u64, has_data: bool) -> u64 {
 }
 
 /// The kubelet's directory of Pods.
-fn pods_dir(layout: &Layout) -> PathBuf {
-    kubelet::working_dir(&layout.kubelet()).join("pods")
+fn pods_dir(layout: &Layout) -> std::io::Result<PathBuf> {
+    Ok(kubelet::working_dir(&layout.kubelet())?.join("pods"))
 }
 
-/// Whether a backup at this location may replace a file or object.
+/// Whether a backup at this location may replace a file or object. True if that is unknown.
 fn is_taken(location: &Location, s3: &s3::Options) -> bool {
     match location {
         Location::Stream => false,
-        Location::Path(path) => path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0),
+        Location::Path(path) => {
+            util::fs::metadata(path).map_or(true, |found| found.is_some_and(|it| it.is_file() && it.len() > 0))
+        }
         Location::S3 { bucket, key } => !s3::S3::new(bucket, s3).is_ok_and(|mut s3| s3.is_absent(key)),
     }
 }
@@ -252,7 +252,7 @@ fn is_taken(location: &Location, s3: &s3::Options) -> bool {
 fn write(request: &Request<'_>, location: &Location, backup: Backup, data: &Data<'_>) -> Result<(u64, Outcome)> {
     let mut output = Output::create(location, request.s3)?;
     let (store_bytes, has_data) = (backup.manifest.store.bytes, backup.manifest.format != archive::PLAIN_FORMAT);
-    if request.occasion == Occasion::Scheduled && request.layout.store().exists() {
+    if request.occasion == Occasion::Scheduled && util::fs::exists(request.layout.store())? {
         output.keep_free(&request.layout.store(), &|disk| store_bytes + reserve(disk, has_data))?;
         output.take_room_from(request.layout.dir().join(archive::STORAGE));
     }
@@ -263,7 +263,7 @@ fn write(request: &Request<'_>, location: &Location, backup: Backup, data: &Data
 }
 
 fn ask_cluster(request: &Request<'_>) -> Result<(Live, Objects)> {
-    if request.layout.running().is_none() {
+    if request.layout.running()?.is_none() {
         bail!("the server is not running");
     }
     let live = Live::connect(request.layout)?;
@@ -285,15 +285,15 @@ fn collect(request: &Request<'_>, live: Result<&Live, &str>, objects: Option<Obj
     }
     collector.add(&layout.dir().join(record::FILE), Path::new(record::FILE))?;
     collector.add(&layout.dir().join(archive::MANIFESTS), Path::new(archive::MANIFESTS))?;
-    for path in [config::file::paths_in_use(layout), startup::api_files::paths_in_use(layout)].concat() {
+    for path in [config::file::paths_in_use(layout)?, startup::api_files::paths_in_use(layout)?].concat() {
         let name: PathBuf = path.components().filter(|part| matches!(part, std::path::Component::Normal(_))).collect();
         collector.add(&path, &Path::new(archive::CONFIG).join(name))?;
     }
     let Collector { files, mut skipped, .. } = collector;
     for (dir, what) in [(layout.kubelet().join("manifests"), "static Pods"), (layout.dir().join("images"), "archives")]
     {
-        let has_files = fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some());
-        skipped.extend(has_files.then(|| format!("{} ({what})", dir.display())));
+        let may_have_files = !util::fs::list(&dir).is_ok_and(|entries| entries.is_empty());
+        skipped.extend(may_have_files.then(|| format!("{} ({what})", dir.display())));
     }
     survey.left_out.extend((!skipped.is_empty()).then(|| listing(&skipped)));
     survey.left_out.push("logs, history, pulled images, and the hostPath, emptyDir and NFS volumes of Pods".to_owned());

@@ -83,7 +83,7 @@ impl Schedule {
     }
 
     async fn run(self: Arc<Self>) -> Result<()> {
-        let mut record = resume(self.settings.clone(), Scheduled::read(&self.layout), Timestamp::now());
+        let mut record = resume(self.settings.clone(), Scheduled::read(&self.layout)?, Timestamp::now());
         self.record(&record).await?;
         let Some(wait) = until_due(&record) else { return std::future::pending().await };
         let driver = Driver::new("backups", WorkQueue::new()).retry(RETRY);
@@ -204,10 +204,15 @@ impl Schedule {
         }
     }
 
+    /// Fails if any file cannot be read, because retention would take its backup for removed.
+    fn list(&self) -> Result<Vec<Listed>> {
+        let listed = self.destination.list(&self.settings.s3).and_then(|all| all.into_iter().collect::<Result<_>>());
+        listed.with_context(|| format!("list {}", self.destination))
+    }
+
     /// Spares the backups of the times `spared`, which may have the only copy of a lost node's volumes.
     fn prune(&self, series: &Series, newest: Timestamp, spared: &[Timestamp]) -> Result<()> {
-        let listed = self.destination.list(&self.settings.s3).with_context(|| format!("list {}", self.destination))?;
-        let mut old = surplus(listed, series, newest, self.retention);
+        let mut old = surplus(self.list()?, series, newest, self.retention);
         old.retain(|location| series.time(location.name()).is_none_or(|time| !spared.contains(&time)));
         // One that cannot be removed, such as under a legal hold, must not keep the others.
         let failures: Vec<_> =
@@ -222,7 +227,7 @@ impl Schedule {
             let store = repository::store(location, &self.settings.s3, |it| it)?;
             let repository = Repository::open(store, Key::read(key_file)?.repository_password())?;
             let (destination, retention, snapshots) = (&self.destination, self.retention, repository.snapshots()?);
-            let listed: Vec<_> = destination.list(&self.settings.s3)?.into_iter().map(|it| it.location).collect();
+            let listed: Vec<_> = self.list()?.into_iter().map(|it| it.location).collect();
             let retained = Retained { destination, series, listed: &listed, retention, spared };
             let expired = retained.expired(snapshots.iter().map(|it| &*it.description.backup));
             let old = snapshots.iter().filter(|it| expired.contains(&*it.description.backup));

@@ -1,9 +1,8 @@
 //! Writes a backup's volumes, images, keys and store into the data directories of a lab's nodes.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder};
-use std::io::Read;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -22,7 +21,7 @@ use crate::space;
 const EXTRACTED: &str = "extracted";
 
 fn create_dir(dir: &Path) -> Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).with_context(|| format!("create {}", dir.display()))
+    util::fs::create_dir_all_with_mode(dir, 0o700).with_context(|| format!("create {}", dir.display()))
 }
 
 /// Writes a private file, and creates its directory.
@@ -57,7 +56,10 @@ pub fn place_volumes(lab: &Lab, first: &Layout, contents: &Contents) -> Result<B
     for volume in nodes::volumes(&contents.state) {
         let storage = lab.node(&volume.node).map_or(first.dir().to_owned(), |node| node.data_dir()).join(STORAGE);
         let (from, to) = (extracted.join(&volume.name), storage.join(&volume.name));
-        if available.contains(&volume.name) && contents.manifest.has_volume(&volume.name) && !from.is_symlink() {
+        if available.contains(&volume.name)
+            && contents.manifest.has_volume(&volume.name)
+            && util::fs::symlink_metadata(&from)?.is_some_and(|it| !it.is_symlink())
+        {
             create_dir(&storage)?;
             fs::rename(from, &to).with_context(|| format!("create {}", to.display()))?;
         } else {
@@ -76,7 +78,8 @@ pub fn place_volumes(lab: &Lab, first: &Layout, contents: &Contents) -> Result<B
 pub fn load_images(first: &Layout, contents: &Contents) -> Result<()> {
     let dir = first.dir().join(images::FOLDER);
     // The archives are removed only when all have been unpacked.
-    space::check(first.dir(), host::identity::entries(&dir).flat_map(fs::metadata).map(|file| file.len()).sum())?;
+    let sizes = util::fs::list(&dir)?.into_iter().map(|entry| fs::metadata(entry.path).map(|file| file.len()));
+    space::check(first.dir(), sizes.sum::<io::Result<u64>>().with_context(|| format!("measure {}", dir.display()))?)?;
     let tags = serde_json::to_vec(&images::unshared_tags(&contents.state, &contents.manifest))?;
     write_file(&dir.join(images::OWN_TAGS), &tags)?;
     images::load(first).map(drop).context("load the backup's images")

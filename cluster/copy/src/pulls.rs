@@ -37,5 +37,5 @@ pub fn configure(node: &Node<'_>, data_dir: &Path, registry_files: &[PathBuf]) -
         }
     }
     let logins = data_dir.join(LOGINS);
-    if logins.exists() { copy(&logins, node.data_dir().join(LOGINS)) } else { Ok(()) }
+    if util::fs::exists(&logins)? { copy(&logins, node.data_dir().join(LOGINS)) } else { Ok(()) }
 }

@@ -1,6 +1,5 @@
 //! The steps from a backup to a running lab.
 
-use std::fs;
 use std::io::Read;
 use std::path::Path;
 
@@ -83,7 +82,7 @@ fn spec(name: &str, opened: &Opened<'_>, network: &ClusterNetwork, flags: &First
 
 fn configure(lab: &Lab, node: &Node<'_>, saved: &Record, host_access: &[String]) -> Result<()> {
     let (dir, drop_ins) = (node.config_dir(), node.config_dir().join("config.yaml.d"));
-    fs::create_dir_all(&drop_ins).with_context(|| format!("create {}", drop_ins.display()))?;
+    util::fs::create_dir_all(&drop_ins).with_context(|| format!("create {}", drop_ins.display()))?;
     write_private(&drop_ins.join("copy.yaml"), &serde_json::to_vec(&settings::of_node(saved, node.role()))?)?;
     write_private(&dir.join(RESOLVER_FILE), format!("nameserver {}\n", lab.router_address()).as_bytes())?;
     write_private(&dir.join(namespaces::isolation::HOST_ACCESS_FILE), host_access.join("\n").as_bytes())

@@ -59,7 +59,7 @@ fn save(args: &SaveArgs) -> Result<()> {
     }
     let key = args.key_file.as_deref().map(Key::read_strong).transpose()?;
     if let (Location::Path(path), Some(key_file)) = (&args.file, &args.key_file)
-        && file_id(path) == file_id(key_file)
+        && file_id(path)? == file_id(key_file)?
     {
         bail!("the backup would overwrite its own key file {}", key_file.display());
     }
@@ -68,7 +68,7 @@ fn save(args: &SaveArgs) -> Result<()> {
     let node = identity::remembered_name(&layout)?.map_or_else(netif::host_name, Ok)?;
     // The messages must not end up in the backup.
     let is_stdout = match &args.file {
-        Location::Path(path) => path.exists() && file_id(path) == file_id(Path::new("/proc/self/fd/1")),
+        Location::Path(path) => util::fs::exists(path)? && file_id(path)? == file_id(Path::new("/proc/self/fd/1"))?,
         other => *other == Location::Stream,
     };
     let claims = if args.all_volumes { vec!["all".to_owned()] } else { args.volumes.clone() };
@@ -113,7 +113,8 @@ fn save(args: &SaveArgs) -> Result<()> {
         note("note: the backup holds the cluster's keys and is not encrypted; keep it private, or use --key-file");
     }
     saved.left_out.iter().for_each(|what| note(&format!("note: left out {what}")));
-    if docker_engine::state::Files::of(&layout).is_ours() {
+    // The backup is saved, and a needless note does no harm.
+    if docker_engine::state::Files::of(&layout).is_ours().unwrap_or(true) {
         note("note: Docker's containers, volumes and networks are not included");
     }
     if let Err(error) = history::add_manual(&layout, Entry::of(&saved, location)) {
@@ -129,8 +130,8 @@ fn save(args: &SaveArgs) -> Result<()> {
 fn locate(VerifyArgs { backup: mut found, data_dir, .. }: VerifyArgs) -> Result<BackupFile> {
     if let (Location::Path(path), Some(dir)) = (&found.file, data_dir)
         && let Location::Path(folder) = backup::default_folder(&Layout::at(&dir)?)
-        && !path.exists()
-        && folder.join(path).exists()
+        && !util::fs::exists(path)?
+        && util::fs::exists(folder.join(path))?
     {
         found.file = Location::Path(folder.join(path));
     }
@@ -145,8 +146,7 @@ fn verify(file: &BackupFile, data_dir: Option<&Path>) -> Result<()> {
     let before_restore = std::env::var(BEFORE_RESTORE_VARIABLE).ok();
     let lacks = |cas: String| !backup::lineage::of(&contents.files).iter().any(|ca| cas.split(',').any(|it| it == ca));
     let is_of_other = before_restore.as_ref().is_some_and(|allowed| allowed != ANY_CLUSTER)
-        && Layout::at(&data_dir_or_default(data_dir)?)
-            .is_ok_and(|own| Relation::of_backup(&own, &contents.files) == Relation::Other);
+        && Relation::of_backup(&Layout::at(&data_dir_or_default(data_dir)?)?, &contents.files)? == Relation::Other;
     if is_of_other || std::env::var(EXPECTED_CAS_VARIABLE).is_ok_and(lacks) {
         bail!(
             "{name} is the backup of another cluster, so this cluster's machines would be cut off\nhint: check the \
@@ -219,7 +219,7 @@ fn list(args: &ListArgs) -> Result<()> {
         None => {
             let layout = open(&args.dir.data_dir, "list")?;
             // A machine that has lost its keys may still have its backups.
-            if !layout.is_ours() && !backup::default_folder(&layout).is_folder() {
+            if !layout.is_ours()? && !backup::default_folder(&layout).try_is_folder()? {
                 crate::session::require_node(&layout, "backup list")?;
             }
             own_backups(&layout, &args.s3)?
@@ -243,17 +243,24 @@ fn list(args: &ListArgs) -> Result<()> {
 #[derive(Default)]
 struct Listing {
     found: Vec<Listed>,
-    /// Why the first folder that could not be listed failed.
+    /// The error of the first folder or file that could not be read.
     failure: Option<anyhow::Error>,
 }
 
 impl Listing {
     fn with(mut self, folder: &Location, s3: &s3::Options) -> Self {
-        match folder.list(s3).with_context(|| format!("list {folder}")) {
-            Ok(found) => self.found.extend(found),
-            Err(error) => self.failure = self.failure.or(Some(error)),
-        }
+        let listed = folder.list(s3).with_context(|| format!("list {folder}"));
+        self.extend(listed.unwrap_or_else(|error| vec![Err(error)]));
         self
+    }
+
+    fn extend(&mut self, listed: impl IntoIterator<Item = Result<Listed>>) {
+        for backup in listed {
+            match backup {
+                Ok(found) => self.found.push(found),
+                Err(error) => self.failure = self.failure.take().or(Some(error)),
+            }
+        }
     }
 }
 
@@ -269,14 +276,17 @@ fn print_table(found: &[Listed]) -> Result<()> {
 /// The backups in the default directory and at the scheduled destination, and the recent manual ones that are files.
 fn own_backups(layout: &Layout, flags: &S3Args) -> Result<Listing> {
     layout.refuse_agent("backup list")?;
-    let scheduled = Scheduled::read(layout).unwrap_or_default();
+    let mut listing = Listing::default();
+    let scheduled = Scheduled::read(layout).map_err(|error| listing.extend([Err(error)]));
+    let scheduled = scheduled.ok().flatten().unwrap_or_default();
     let destination = scheduled.destination.and_then(|text| text.parse::<Location>().ok());
     let s3 = s3_options(flags, destination.as_ref().unwrap_or(&backup::default_folder(layout)))?.or(scheduled.s3);
-    let manual = history::manual(layout).into_iter();
-    let found = manual.filter_map(|entry| Listed::of_file(entry.location.into())).collect();
-    let mut listing = Listing { found, failure: None };
+    match history::manual(layout) {
+        Ok(all) => listing.extend(all.iter().filter_map(|it| Listed::of_file(Path::new(&it.location)).transpose())),
+        Err(error) => listing.extend([Err(error)]),
+    }
     for folder in destination.into_iter().chain([backup::default_folder(layout)]) {
-        if !matches!(&folder, Location::Path(dir) if !dir.exists()) {
+        if !matches!(&folder, Location::Path(dir) if matches!(util::fs::exists(dir), Ok(false))) {
             listing = listing.with(&folder, &s3);
         }
     }
@@ -330,8 +340,8 @@ fn s3_options(args: &S3Args, location: &Location) -> Result<s3::Options> {
     s3::require_applies(&options, location).map(|()| options)
 }
 
-fn file_id(path: &Path) -> Option<(u64, u64)> {
-    path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
+fn file_id(path: &Path) -> Result<Option<(u64, u64)>> {
+    Ok(util::fs::metadata(path)?.map(|metadata| (metadata.dev(), metadata.ino())))
 }
 
 fn describe(manifest: &Manifest) -> String {

@@ -130,7 +130,7 @@ pub fn run(args: &ReportArgs) -> Result<()> {
         }
     }
     if entries.iter().any(|entry| matches!(entry.status(now), Status::RenewalDue | Status::Expired)) {
-        note(&match layout.running() {
+        note(&match layout.running()? {
             Some(_) => format!("hint: {} says why a renewal failed", layout.log_file().display()),
             None => "hint: start cox to renew them. An agent whose client certificate expired needs a token".to_owned(),
         });
@@ -141,7 +141,7 @@ pub fn run(args: &ReportArgs) -> Result<()> {
 fn read_all(layout: &Layout) -> Result<Vec<Entry>> {
     let stored = keys::inspect::stored(layout)?.into_iter();
     let mut entries: Vec<Entry> = stored.map(|(file, certificate)| Entry { file, certificate }).collect();
-    if layout.kubeconfig().exists() {
+    if util::fs::exists(layout.kubeconfig())? {
         let config = ctl::kubeconfig_file::read(&layout.kubeconfig());
         let certificate = config
             .and_then(|config| Kubeconfig::of(&config).users().first().context("it has no user")?.user().certificate());

@@ -1,5 +1,7 @@
 //! How a command reaches the server on its own machine, with an error for each kind of machine that has none.
 
+use std::io;
+
 use anyhow::{Context as _, Result, bail};
 use control_plane::admin_client::{AdminClient, CallError};
 use control_plane::request::Request;
@@ -23,7 +25,7 @@ impl Session {
     /// Enters the server's network namespace, so call it before any thread is started. `command` is for messages.
     pub fn open(layout: Layout, command: &str) -> Result<Self> {
         require_server(&layout, command)?;
-        if layout.running().is_none() {
+        if layout.running()?.is_none() {
             bail!(
                 "cannot run `cox {command}`: no server is running in {}\nhint: start it, or run the command on \
                  another server",
@@ -55,6 +57,13 @@ impl Session {
     }
 }
 
+/// The problem for `cox status` if a system call has failed the check of `what`. Other checks report any other error.
+pub(crate) fn unreadable(what: &str, error: &anyhow::Error) -> Option<String> {
+    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
+    let is_failed_read = causes.any(|cause| cause.kind() != io::ErrorKind::NotFound);
+    is_failed_read.then(|| format!("cannot check {what}: {}", client::error::message(&**error)))
+}
+
 /// Runs a command's asynchronous part on this thread.
 pub fn run<T>(future: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -64,7 +73,7 @@ pub fn run<T>(future: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
 /// The URL of this machine's API server, from the administrator's kubeconfig.
 pub fn server_url(layout: &Layout) -> Result<String> {
     let path = layout.kubeconfig();
-    if !path.exists() {
+    if !util::fs::exists(&path)? {
         bail!(
             "the server in {} has not finished starting\nhint: see {}",
             layout.dir().display(),

@@ -45,15 +45,20 @@ fn layout(args: &SettingsArgs) -> Result<Layout> {
 }
 
 /// The settings of the command that most likely runs next.
-fn schema_of(record: &Record) -> Schema {
+fn schema_of(record: &Record) -> Result<Schema> {
     // A server takes every setting of the other commands.
-    Schema::of(record.mode().or_else(service::installed_mode).unwrap_or(Mode::Server))
+    Ok(Schema::of(known_mode(record)?.unwrap_or(Mode::Server)))
+}
+
+/// The mode of the last start, or else of the installed service.
+fn known_mode(record: &Record) -> Result<Option<Mode>> {
+    record.mode().map_or_else(service::installed_mode, |mode| Ok(Some(mode)))
 }
 
 fn show(args: &SettingsArgs) -> Result<()> {
     let stored = Stored::read(args.config.as_deref(), args.data_dir.as_deref())?;
     let (layout, record) = (&stored.layout, &stored.record);
-    let schema = schema_of(record);
+    let schema = schema_of(record)?;
     let paths = [(CONFIG, &args.config), (DATA_DIR, &args.data_dir)];
     let flags = paths.into_iter().filter_map(|(name, path)| {
         let values = vec![std::path::absolute(path.as_ref()?).ok()?.display().to_string()];
@@ -95,7 +100,7 @@ fn check(schema: &Schema, stored: &Stored, settings: Settings) -> Result<()> {
         stored.read_token_file(&mut resolved.settings)?;
     }
     // Before the first start, a token may be for `cox agent`, or for a `--join` that is yet to be typed.
-    if stored.record.mode().or_else(service::installed_mode).is_some() {
+    if known_mode(&stored.record)?.is_some() {
         start::check_join(schema.mode, stored, &mut resolved)?;
     }
     start::check_disabled(schema.mode, &mut resolved);
@@ -167,7 +172,7 @@ fn table(rows: &[Row]) -> String {
 /// Forgets the named settings, or all remembered ones if none is named.
 fn unset(layout: &Layout, names: &[String]) -> Result<()> {
     let mut record = Record::read(layout)?;
-    let schema = schema_of(&record);
+    let schema = schema_of(&record)?;
     let mut local = Local::read(layout)?;
     let mut forgotten: Vec<String> = Vec::new();
     for name in names {

@@ -30,7 +30,7 @@ pub fn run(args: &StatusArgs) -> Result<()> {
     crate::session::require_access(&args.report.dir.data_dir, "status")?;
     let layout = Layout::at(&args.report.dir.data_dir)?;
     let mut report = Report::new(args.report.output);
-    let pid = layout.running();
+    let pid = layout.running()?;
     report.field("dataDir", json!(layout.dir().display().to_string()));
     report.field("running", json!(pid.is_some()));
     let stopped = format!("no cluster is running in {}", layout.dir().display());
@@ -66,9 +66,10 @@ fn examine(report: &mut Report, layout: &Layout, pid: i32) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("start the async runtime")?;
     let mut coverage = None;
-    if layout.kubeconfig().exists() {
+    let has_api = util::fs::exists(layout.kubeconfig())?;
+    if has_api {
         // `cox up` may run on what a server left.
-        let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let words = std::fs::read(format!("/proc/{pid}/cmdline")).context("read the process's command line")?;
         let is_server = words.split(|byte| *byte == 0).nth(1) == Some(b"server");
         let all = async {
             let cluster = cluster::report(report, layout, is_server);
@@ -78,13 +79,16 @@ fn examine(report: &mut Report, layout: &Layout, pid: i32) -> Result<()> {
         coverage = Some(backups);
         reported?;
         group.report(report)?;
-        address.map_or(Ok(()), |address| address.report(report))?;
+        match address {
+            Ok(address) => address.map_or(Ok(()), |address| address.report(report))?,
+            Err(error) => report.problems(address::SOURCE, [format!("cannot check the API address: {error:#}")]),
+        }
     } else {
         report.line("node      agent; run `cox status` on a server for the cluster's status")?;
         block::on(&runtime, Box::pin(servers::report_from_agent(report, layout)))?;
         report.problems("chaos", node::chaos::faults(layout).describe());
     }
-    report.field("role", json!(if layout.kubeconfig().exists() { "server" } else { "agent" }));
+    report.field("role", json!(if has_api { "server" } else { "agent" }));
     if let Some(backups) = backup::history::Status::read(layout) {
         report.line(&format!("backup    {}", backups.summary))?;
         report.field("backup", json!(backups.summary));

@@ -90,7 +90,7 @@ fn random_letters(count: usize) -> Result<String> {
 }
 
 async fn create(layout: &Layout, ttl: Duration, server: bool) -> Result<String> {
-    if server && !server_keys::are_there(layout) {
+    if server && !server_keys::are_there(layout)? {
         bail!(
             "cannot create a server token: {} is not the data directory of a server\nhint: start the cluster with \
              `cox server` so that other servers can join it",

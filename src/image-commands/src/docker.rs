@@ -59,13 +59,13 @@ pub fn env(args: &DockerEnvArgs) -> Result<()> {
 /// Starts the engine, and enables it with the flags given now or earlier.
 fn start(files: &Files, given: Registries) -> Result<()> {
     let _lock = files.lock_changes()?;
-    if files.running().is_some() && files.stamp().foreground {
+    if files.running()?.is_some() && files.stamp()?.foreground {
         if RegistryFlags::from(given) != RegistryFlags::default() {
             bail!("cannot change the registry settings of a running `cox docker-engine`\nhint: pass the flags to it");
         }
         return Ok(());
     }
-    let flags = RegistryFlags::from(given).over(files.enabled().unwrap_or_default().over(Registries::default()));
+    let flags = RegistryFlags::from(given).over(files.enabled()?.unwrap_or_default().over(Registries::default()));
     process::ensure(files, &flags.clone().or_of_node(files.layout.dir())?)?;
     if let Err(error) = files.enable(&flags.into()) {
         note(&format!("warning: the engine will not start with the node: {error:#}"));
@@ -84,7 +84,7 @@ pub fn engine(args: &DockerEngineArgs) -> Result<()> {
             let layout = Layout::create(&dir.data_dir)?;
             netns::enter(&layout)?;
             network::write(&layout, pools)?;
-            if Files::of(&layout).running().is_some() {
+            if Files::of(&layout).running()?.is_some() {
                 let place = place(&layout);
                 note(&format!(
                     "note: a network moves when its first container starts; to move all now, run `cox docker-engine \
@@ -118,7 +118,7 @@ fn prepare(data_dir: &Path) -> Result<Files> {
     let files = Files::of(&layout);
     files.create()?;
     let _lock = files.lock_changes()?;
-    if !layout.started_as().exists() {
+    if !util::fs::exists(layout.started_as())? {
         netns::remember(&layout)?;
     }
     Ok(files)
@@ -127,7 +127,7 @@ fn prepare(data_dir: &Path) -> Result<Files> {
 fn stop(layout: &Layout, keep_containers: bool) -> Result<()> {
     let files = Files::of(layout);
     let mut was_running = false;
-    if files.is_ours() {
+    if files.is_ours()? {
         netns::enter(layout)?;
         let _lock = files.lock_changes()?;
         files.disable()?;

@@ -32,7 +32,7 @@ use self::args::{ImageAction, ImageCommand};
 /// The images of a directory that is there: a mistyped one is no empty one.
 fn existing(dir: &DirArgs) -> Result<Store> {
     let layout = Layout::at(&dir.data_dir)?;
-    if !layout.is_ours() {
+    if !layout.is_ours()? {
         bail!("there is no cluster in {}", layout.dir().display());
     }
     open(dir, Vec::new())

@@ -294,7 +294,8 @@ fn start_segment(
     active.write()?;
     active.sync()?;
     disk.rename(&dir.join(NEXT), &active.path)?;
-    disk.sync_dir(dir)?;
+    // After a failure the log may go on in the segment before, which this one would then no longer continue.
+    disk.sync_dir(dir).inspect_err(|_| drop(disk.remove(&active.path)))?;
     Ok(active)
 }
 

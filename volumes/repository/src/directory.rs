@@ -1,13 +1,13 @@
 //! A repository's files in a local or mounted directory.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
+use util::fs::optional;
 
 use crate::{Listed, Store, lock};
 
@@ -35,21 +35,13 @@ impl Directory {
     }
 }
 
-fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
-    }
-}
-
 fn list_into(directory: &Path, depth: usize, found: &mut Vec<Listed>) -> io::Result<()> {
-    for entry in unless_missing(fs::read_dir(directory))?.into_iter().flatten() {
-        let entry = entry?;
-        let Some(metadata) = unless_missing(fs::metadata(entry.path()))? else { continue };
+    for entry in util::fs::list(directory)? {
+        let Some(metadata) = util::fs::metadata(&entry.path)? else { continue };
         if metadata.is_file() {
-            found.push(Listed { name: entry.file_name().to_string_lossy().into_owned(), bytes: metadata.len() });
+            found.push(Listed { name: entry.name.to_string_lossy().into_owned(), bytes: metadata.len() });
         } else if metadata.is_dir() && depth > 0 {
-            list_into(&entry.path(), depth - 1, found)?;
+            list_into(&entry.path, depth - 1, found)?;
         }
     }
     Ok(())
@@ -57,9 +49,9 @@ fn list_into(directory: &Path, depth: usize, found: &mut Vec<Listed>) -> io::Res
 
 /// Creates a private directory and its parents, durably.
 fn create(directory: &Path) -> io::Result<()> {
-    let Some(parent) = directory.parent().filter(|_| !directory.is_dir()) else { return Ok(()) };
+    let (Some(parent), false) = (directory.parent(), util::fs::is_dir(directory)?) else { return Ok(()) };
     create(parent)?;
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    util::fs::create_dir_all_with_mode(directory, 0o700)?;
     File::open(parent.join("."))?.sync_all()
 }
 
@@ -71,7 +63,7 @@ impl Store for Directory {
     }
 
     fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
-        let Some(mut file) = unless_missing(File::open(self.root.join(name)))? else { return Ok(None) };
+        let Some(mut file) = optional(File::open(self.root.join(name)))? else { return Ok(None) };
         let Range { start, end } = range.unwrap_or(0..file.metadata()?.len());
         ensure!(end - start <= MAX_FILE_BYTES, "it is larger than {}", util::size::display(MAX_FILE_BYTES));
         let mut bytes = Vec::with_capacity(usize::try_from(end - start)?);
@@ -98,7 +90,7 @@ impl Store for Directory {
     fn remove(&self, name: &str) -> Result<()> {
         let path = self.root.join(name);
         // A prune removes an index before its packs, and a power cut must not reverse that.
-        if let (Some(()), Some(parent)) = (unless_missing(fs::remove_file(&path))?, path.parent()) {
+        if let (Some(()), Some(parent)) = (optional(fs::remove_file(&path))?, path.parent()) {
             File::open(parent)?.sync_all()?;
         }
         Ok(())

@@ -258,6 +258,22 @@ fn damage_is_reported_and_a_lost_pack_is_stored_again() {
 }
 
 #[test]
+fn a_prune_removes_nothing_if_a_snapshot_an_index_or_a_lock_is_unreadable() {
+    let fixture = Fixture::new();
+    fs::write(fixture.path("pvc-1/file"), random(1 << 20)).unwrap();
+    let (snapshot, _) = fixture.save();
+    let packs = fixture.packs();
+    for directory in ["snapshots", "index", "locks"] {
+        let link = fixture.path("repository").join(directory).join("0".repeat(64));
+        symlink(&link, &link).unwrap();
+        assert!(fixture.open().unwrap().prune().is_err(), "{directory}");
+        assert_eq!(fixture.packs(), packs, "{directory}");
+        fs::remove_file(link).unwrap();
+    }
+    fixture.restore(&snapshot).unwrap();
+}
+
+#[test]
 fn several_backups_create_and_share_one_repository() {
     let fixture = Fixture::new();
     fixture.fill();

@@ -1,8 +1,7 @@
 //! Reads and validates a backup as a stream. Nothing in it is trusted.
 
-use std::fs::{DirBuilder, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, BufRead, BufReader, Read};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -149,7 +148,7 @@ fn archive_path(dir: &Path, number: usize) -> PathBuf {
 }
 
 fn append(dir: &Path, number: usize, part: &mut dyn Read) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    util::fs::create_dir_all_with_mode(dir, 0o700)?;
     let mut file = OpenOptions::new().append(true).create(true).open(archive_path(dir, number))?;
     io::copy(part, &mut file)?;
     file.sync_all()

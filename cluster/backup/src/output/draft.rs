@@ -25,7 +25,8 @@ impl Draft {
         let mut options = OpenOptions::new();
         options.read(true).write(true).mode(0o600).custom_flags(nix::libc::O_TMPFILE);
         if let Some(Ok(file)) = target.parent().map(|dir| options.open(dir))
-            && proc_path(&file).exists()
+            // The named file works in any case.
+            && util::fs::exists(proc_path(&file)).unwrap_or(false)
             && partial.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
         {
             return Ok(Self::Unnamed { file, may_replace: target.symlink_metadata().is_ok(), target, partial });

@@ -45,11 +45,15 @@ pub fn load(layout: &Layout) -> Result<Vec<String>> {
 }
 
 /// Records tags as `cox image load` does. A server that is rolled back keeps the records that are still true.
-fn record(layout: &Layout, store: &Store, mut tags: Vec<String>) -> Result<()> {
+fn record(layout: &Layout, store: &Store, tags: Vec<String>) -> Result<()> {
     let records = LocalTags::new(&layout.runtime());
-    let stored_id = |tag: &str| Some(store.find(tag).ok()??.0);
-    tags.retain(|tag| records.get(tag).map(|record| record.spec.image_id) != stored_id(tag));
+    let mut unrecorded = Vec::new();
+    for tag in tags {
+        if records.get(&tag)?.map(|record| record.spec.image_id) != store.find(&tag)?.map(|(id, _)| id) {
+            unrecorded.push(tag);
+        }
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let publish = sharing::publish(layout, store, &tags, Provenance::Loaded);
+    let publish = sharing::publish(layout, store, &unrecorded, Provenance::Loaded);
     host::block::on(&runtime.context("start the async runtime")?, Box::pin(publish)).map(drop)
 }

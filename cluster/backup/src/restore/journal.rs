@@ -5,9 +5,8 @@
 //! only be completed, by steps that are safe to repeat, and no server starts until it is.
 
 use std::collections::HashSet;
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -85,7 +84,8 @@ impl Journal {
             .and_then(|()| sync_parent(&path))
             .with_context(|| format!("remove {}", path.display()))?;
         let asides = AREAS.iter().rev().map(|area| layout.dir().join(area).join(&self.aside));
-        Ok(asides.filter(|dir| dir.exists()).collect())
+        // They are only named in a note.
+        Ok(asides.filter(|dir| util::fs::exists(dir).unwrap_or(true)).collect())
     }
 
     fn write(&self, layout: &Layout) -> Result<()> {
@@ -96,12 +96,12 @@ impl Journal {
     fn move_aside(&self, layout: &Layout, path: &Path) -> io::Result<()> {
         let from = layout.dir().join(path);
         // An empty directory is not worth keeping. Any command may have recreated one since an interruption.
-        if from.symlink_metadata().is_err() || fs::remove_dir(&from).is_ok() {
+        if util::fs::symlink_metadata(&from)?.is_none() || fs::remove_dir(&from).is_ok() {
             return Ok(());
         }
         let rename = |to: PathBuf| {
             let parent = to.parent().unwrap_or(layout.dir());
-            DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+            util::fs::create_dir_all_with_mode(parent, 0o700)?;
             fs::rename(&from, &to)?;
             sync(parent).and_then(|()| sync_parent(parent)).and_then(|()| sync_parent(&from))
         };
@@ -133,7 +133,8 @@ pub fn paths_to_replace(layout: &Layout, obsolete: Vec<PathBuf>) -> Result<Vec<P
     let points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
     let points: HashSet<PathBuf> = points.map(|point| point.replace("\\040", " ").into()).collect();
     for path in paths.iter().map(|path| layout.dir().join(path)) {
-        let parent = path.parent().and_then(|parent| parent.canonicalize().ok());
+        let parent = util::fs::optional(path.parent().unwrap_or(&path).canonicalize());
+        let parent = parent.with_context(|| format!("resolve {}", path.display()))?;
         if parent.zip(path.file_name()).is_some_and(|(parent, name)| points.contains(&parent.join(name))) {
             bail!(
                 "cannot restore: {} is a mount point, and cannot be replaced\nhint: unmount it for the restore, then \
@@ -148,7 +149,7 @@ pub fn paths_to_replace(layout: &Layout, obsolete: Vec<PathBuf>) -> Result<Vec<P
 /// Moves the staged files of one area into it.
 fn install(area: &Path) -> Result<()> {
     let staging = area.join(STAGING);
-    if !staging.exists() {
+    if !util::fs::exists(&staging)? {
         return Ok(());
     }
     for name in names(&staging)? {
@@ -161,11 +162,5 @@ fn install(area: &Path) -> Result<()> {
 
 /// The names in a directory, sorted; none if it does not exist.
 pub fn names(dir: &Path) -> Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        other => other.and_then(|entries| entries.map(|entry| Ok(entry?.file_name().into())).collect()),
-    };
-    let mut names: Vec<PathBuf> = entries.with_context(|| format!("list {}", dir.display()))?;
-    names.sort();
-    Ok(names)
+    Ok(util::fs::list(dir)?.into_iter().map(|entry| entry.name.into()).collect())
 }

@@ -13,7 +13,6 @@ pub mod revocations;
 mod staging;
 pub mod state;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,6 +25,7 @@ use config::record::{self, Record};
 use datadir::layout::Layout;
 use host::{mounts, netns};
 use node::components;
+use util::fs;
 use volume_transfer::archive::Unpacker;
 
 use self::journal::{Journal, REPLACED, STAGING, STORE};
@@ -91,7 +91,7 @@ pub fn clean_up(layout: &Layout) -> Result<()> {
 /// Restores a backup, or completes the interrupted restore of the same one.
 pub fn restore(request: &Request<'_>) -> Result<Restored> {
     let layout = Layout::at(request.dir)?;
-    if layout.running().is_some() {
+    if layout.running()?.is_some() {
         let confirm = if request.overwrite { "" } else { " with --yes, which replaces that cluster" };
         bail!(
             "cannot restore: a cluster is running in {}\nhint: stop it with `cox down{}` or `systemctl stop cox`, and \
@@ -101,7 +101,10 @@ pub fn restore(request: &Request<'_>) -> Result<Restored> {
         );
     }
     // Such as /etc or /etc/kubernetes. Not even --yes may move another program's keys away.
-    if !layout.is_ours() && !layout.dir().join(ENCRYPTION_KEYS).exists() && !journal::names(&layout.pki())?.is_empty() {
+    if !layout.is_ours()?
+        && !fs::exists(layout.dir().join(ENCRYPTION_KEYS))?
+        && !journal::names(&layout.pki())?.is_empty()
+    {
         bail!(
             "cannot restore: {} has files that are not from cox\nhint: pass a different --data-dir, or move them away",
             layout.pki().display()
@@ -117,7 +120,9 @@ pub fn restore(request: &Request<'_>) -> Result<Restored> {
         let replaced = journal.apply(&layout)?;
         if journal.source == source {
             let mut notes = vec!["this completed a restore that had been interrupted".to_owned()];
-            notes.extend(layout.dir().join(RESTORED_CONFIG).exists().then(|| dropped::GENERAL_NOTE.to_owned()));
+            // The restore is complete, and a needless note does no harm.
+            let has_config = fs::exists(layout.dir().join(RESTORED_CONFIG)).unwrap_or(true);
+            notes.extend(has_config.then(|| dropped::GENERAL_NOTE.to_owned()));
             notes.extend(left_out(&journal.manifest));
             let images = load_images(&layout, &mut notes);
             return Ok(Restored { manifest: journal.manifest, replaced, images, notes });
@@ -137,7 +142,7 @@ pub fn restore(request: &Request<'_>) -> Result<Restored> {
     let (mut contents, lost_attributes) =
         contents.with_context(|| format!("cannot restore from {}", request.source.as_source()))?;
     faults::hold(faults::EXTRACTED);
-    let relation = Relation::of_backup(&layout, &contents.files);
+    let relation = Relation::of_backup(&layout, &contents.files)?;
     if relation == Relation::Other && !request.replace_cluster {
         bail!(
             "cannot restore: {} is the backup of another cluster than the one in {}, whose other machines would be cut \
@@ -147,9 +152,13 @@ pub fn restore(request: &Request<'_>) -> Result<Restored> {
             contents.manifest.node
         );
     }
-    let is_here = |name: &&String| layout.dir().join(STORAGE).join(name).exists();
-    let mut extracted = contents.manifest.volumes.iter().flatten().filter(|name| !is_agents(&contents.manifest, name));
-    let replaced_volume = extracted.find(is_here).cloned();
+    let mut replaced_volume = None;
+    for name in contents.manifest.volumes.iter().flatten().filter(|name| !is_agents(&contents.manifest, name)) {
+        if fs::exists(layout.dir().join(STORAGE).join(name))? {
+            replaced_volume = Some(name.clone());
+            break;
+        }
+    }
     if let Some(name) = replaced_volume.as_ref().filter(|_| !request.overwrite) {
         bail!(
             "cannot restore: {} already has the volume {name}\nhint: pass --yes to replace it; it is moved aside, not \
@@ -166,14 +175,14 @@ pub fn restore(request: &Request<'_>) -> Result<Restored> {
     if is_same_cluster {
         notes.extend(crate::lineage::keep_newer_cas(&layout, &mut contents.files)?.map(str::to_owned));
     }
-    notes.extend(dropped_settings(&layout, &contents, is_same_cluster));
+    notes.extend(dropped_settings(&layout, &contents, own_record(&layout, is_same_cluster)?));
     notes.extend(revocations::lost(is_same_cluster.then_some(&layout), &contents.state));
     stage(&staging, contents, is_same_cluster)?;
     let old = journal::paths_to_replace(&layout, obsolete(&layout, has_cluster, is_same_cluster)?)?;
     faults::hold(faults::STAGED);
 
     // A container would go on using a volume that is moved aside, or the addresses of another cluster.
-    if layout.runtime().exists() && (replaced_volume.is_some() || has_cluster && !is_same_cluster) {
+    if fs::exists(layout.runtime())? && (replaced_volume.is_some() || has_cluster && !is_same_cluster) {
         netns::enter(&layout)?;
         let stopped = components::stop_pods(&layout, STOP_TIMEOUT)?;
         // The kubelet would reuse these mounts of the old directories. It mounts the volumes again, as after a reboot.
@@ -238,15 +247,14 @@ fn left_out(manifest: &Manifest) -> Vec<String> {
 /// Writes the store, the keys and the configuration.
 fn stage(staging: &Staging, contents: Contents, is_same_cluster: bool) -> Result<()> {
     let Contents { manifest, mut state, files } = contents;
-    let own = |name: &str| fs::read(staging.layout.dir().join(name)).ok().filter(|_| is_same_cluster);
     for (path, content) in &files {
         if path == Path::new(record::FILE) {
-            let present = own(record::FILE).and_then(|bytes| serde_json::from_slice(&bytes).ok());
-            if let Some(settings) = settings(content, present)? {
+            if let Some(settings) = settings(content, own_record(&staging.layout, is_same_cluster)?)? {
                 staging.write(path, &serde_json::to_vec_pretty(&settings)?)?;
             }
         } else if path == Path::new(ENCRYPTION_KEYS) {
-            staging.write(path, &with_newer_keys(content, &own(ENCRYPTION_KEYS).unwrap_or_default()))?;
+            let own = if is_same_cluster { fs::read(staging.layout.dir().join(path))? } else { None };
+            staging.write(path, &with_newer_keys(content, &own.unwrap_or_default()))?;
         } else if let Ok(name) = path.strip_prefix(CONFIG) {
             staging.write(&Path::new(RESTORED_CONFIG).join(name), content)?;
         } else {
@@ -263,6 +271,12 @@ fn stage(staging: &Staging, contents: Contents, is_same_cluster: bool) -> Result
     staging.sync()
 }
 
+/// This machine's settings, unless they are damaged or of another cluster.
+fn own_record(layout: &Layout, is_same_cluster: bool) -> Result<Option<Record>> {
+    let bytes = if is_same_cluster { fs::read(layout.dir().join(record::FILE))? } else { None };
+    Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+}
+
 /// The settings to write, given the backup's and those of this machine in the same cluster. `None` keeps the latter.
 fn settings(saved: &[u8], present: Option<Record>) -> Result<Option<Record>> {
     // A server that is rolled back keeps its settings, which include the machine's.
@@ -277,10 +291,9 @@ fn settings(saved: &[u8], present: Option<Record>) -> Result<Option<Record>> {
 }
 
 /// The notes on dropped settings. A server that is rolled back keeps its own.
-fn dropped_settings(layout: &Layout, contents: &Contents, is_same_cluster: bool) -> Option<String> {
+fn dropped_settings(layout: &Layout, contents: &Contents, present: Option<Record>) -> Option<String> {
     let saved = contents.text(record::FILE);
-    let own = fs::read(layout.dir().join(record::FILE)).ok().filter(|_| is_same_cluster);
-    settings(saved.as_bytes(), own.and_then(|bytes| serde_json::from_slice(&bytes).ok())).ok()??;
+    settings(saved.as_bytes(), present).ok()??;
     let saved: Record = serde_json::from_str(saved).ok()?;
     let notes = [dropped::note(&saved, &layout.dir().join(RESTORED_CONFIG)), dropped::machine_note(&saved)];
     notes.into_iter().flatten().reduce(|first, second| format!("{first}\nnote: {second}"))
@@ -324,7 +337,7 @@ fn notes(layout: &Layout, contents: &Contents) -> Result<Vec<String>> {
     }
     let settings = contents.text(record::FILE);
     let is_customized = ["\"backup-to\"", "\"backup-key-file\""].iter().any(|name| settings.contains(name));
-    if is_customized && !layout.dir().join(record::FILE).exists() {
+    if is_customized && !fs::exists(layout.dir().join(record::FILE))? {
         notes.push("the destination and key for scheduled backups are not restored: set them again".to_owned());
     }
     if let Ok(Some(etcd)) = ExternalEtcd::saved(layout) {
@@ -358,10 +371,10 @@ mod tests {
     #[test]
     fn another_programs_keys_are_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        fs::create_dir(dir.path().join(PKI)).unwrap();
-        fs::write(dir.path().join("pki/ca.crt"), "").unwrap();
+        std::fs::create_dir(dir.path().join(PKI)).unwrap();
+        std::fs::write(dir.path().join("pki/ca.crt"), "").unwrap();
         assert!(refusal(dir.path()).contains("not from cox"));
-        fs::write(dir.path().join(ENCRYPTION_KEYS), "").unwrap();
+        std::fs::write(dir.path().join(ENCRYPTION_KEYS), "").unwrap();
         assert!(refusal(dir.path()).starts_with("cannot restore from"));
     }
 

@@ -36,11 +36,16 @@ enum Place {
 impl Origin {
     /// `at` selects the last snapshot up to that time, and needs a repository.
     pub fn open(source: &Source<'_>, at: Option<Timestamp>) -> Result<Self> {
-        let may_be_repository = source.file.is_folder() || source.file.is_s3();
-        if at.is_none() && !(may_be_repository && repository::exists(source.file, source.s3)) {
+        let is_repository = || match source.file.try_is_folder()? {
+            true => repository::exists(source.file, source.s3),
+            // Credentials may allow only the one object. If that is missing too, opening it reports the error.
+            false => Ok(source.file.is_s3() && repository::exists(source.file, source.s3).unwrap_or(false)),
+        };
+        if at.is_none() && !is_repository()? {
             return Ok(Self::Backup(Box::new(source.open(&std::env::temp_dir())?)));
         }
-        let is_file = matches!(source.file, Location::Path(path) if path.is_file()) || *source.file == Location::Stream;
+        let is_file =
+            matches!(source.file, Location::Path(path) if util::fs::is_file(path)?) || *source.file == Location::Stream;
         ensure!(!is_file, "--at needs a repository, and this is one backup\nhint: name the repository instead");
         ensure!(source.repository.is_none(), "it is a repository itself\nhint: leave out --repository");
         source.require_s3_applies(None)?;

@@ -23,7 +23,7 @@ pub fn lost(layout: Option<&Layout>, state: &State) -> Option<String> {
 /// `None` if this machine cannot know.
 fn missing(layout: &Layout, state: &State) -> Option<Vec<String>> {
     // A directory with only a copy of pki/ has never had the list.
-    if !layout.kubeconfig().exists() && !layout.kubelet().exists() {
+    if !util::fs::exists(layout.kubeconfig()).ok()? && !util::fs::exists(layout.kubelet()).ok()? {
         return None;
     }
     let mut restored = List::default();

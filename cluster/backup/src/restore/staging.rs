@@ -30,10 +30,11 @@ impl Staging {
         staging.create_dir(Layout::at(dir)?.dir())?;
         // Only now can symbolic links in the path be resolved.
         staging.layout = Layout::at(dir)?;
-        let was_ours = staging.layout.is_ours();
+        let lock_file = staging.layout.dir().join("cox.lock");
+        let was_ours = util::fs::exists(&lock_file)?;
         staging.lock = Some(staging.layout.lock()?);
         if !was_ours {
-            staging.created.push(staging.layout.dir().join("cox.lock"));
+            staging.created.push(lock_file);
         }
         staging.store_lock = lock_store(&staging.layout.store())?;
         Ok(staging)
@@ -55,7 +56,7 @@ impl Staging {
     pub fn write(&self, name: &Path, content: &[u8]) -> Result<()> {
         let (root, path) = (self.dir(""), self.dir("").join(name));
         let write = || {
-            DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(&root))?;
+            util::fs::create_dir_all_with_mode(path.parent().unwrap_or(&root), 0o700)?;
             let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
             file.write_all(content)?;
             path.ancestors().take_while(|path| path.starts_with(&root)).try_for_each(sync)
@@ -79,10 +80,10 @@ impl Staging {
     }
 
     fn create_dir(&mut self, dir: &Path) -> Result<()> {
-        let missing: Vec<&Path> = dir.ancestors().take_while(|path| !path.exists()).collect();
-        for path in missing.into_iter().rev() {
-            DirBuilder::new().mode(0o700).create(path).with_context(|| format!("create {}", path.display()))?;
-            self.created.push(path.to_owned());
+        if !util::fs::exists(dir)? {
+            dir.parent().map_or(Ok(()), |parent| self.create_dir(parent))?;
+            DirBuilder::new().mode(0o700).create(dir).with_context(|| format!("create {}", dir.display()))?;
+            self.created.push(dir.to_owned());
         }
         Ok(())
     }
@@ -103,7 +104,7 @@ impl Drop for Staging {
 /// Returns `None` if the store has no lock file, so that no process has it open.
 fn lock_store(store: &Path) -> Result<Option<File>> {
     let path = store.join("lock");
-    if !path.exists() {
+    if !util::fs::exists(&path)? {
         return Ok(None);
     }
     let file = fs::OpenOptions::new().write(true).open(&path).with_context(|| format!("open {}", path.display()))?;

@@ -24,7 +24,7 @@ impl Collector {
     pub fn add(&mut self, source: &Path, name: &Path) -> Result<()> {
         let describe = || format!("read {}", source.display());
         let metadata = match fs::metadata(source) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !source.is_symlink() => {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && util::fs::symlink_metadata(source)?.is_none() => {
                 return Ok(());
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -40,12 +40,11 @@ impl Collector {
             return self.skip(source, "a link to a folder above it");
         } else if metadata.is_dir() {
             self.ancestors.push(id);
-            for entry in fs::read_dir(source).with_context(describe)? {
-                let entry = entry.with_context(describe)?;
-                if !entry.file_name().as_encoded_bytes().starts_with(b".") {
-                    self.add(&entry.path(), &name.join(entry.file_name()))?;
+            for entry in util::fs::list(source)? {
+                if !entry.name.as_encoded_bytes().starts_with(b".") {
+                    self.add(&entry.path, &name.join(&entry.name))?;
                 } else {
-                    self.skip(&entry.path(), "hidden")?;
+                    self.skip(&entry.path, "hidden")?;
                 }
             }
             self.ancestors.pop();

@@ -87,12 +87,12 @@ impl Incremental {
 fn keep_free(directory: Directory, path: &Path, request: &Request<'_>) -> Directory {
     let (path, store, storage) = (path.to_owned(), request.layout.store(), request.layout.dir().join(STORAGE));
     directory.with_room(Box::new(move |bytes| {
-        if !output::is_same_disk(&path, &store) {
+        if !output::is_same_disk(&path, &store)? {
             return Ok(());
         }
         let disk = nix::sys::statvfs::statvfs(&path)?;
         let reserve = reserve(disk.blocks().saturating_mul(disk.fragment_size()), true);
-        output::require_room(&disk, reserve, bytes, Some(&*storage).filter(|it| output::is_same_disk(&path, it)))
+        output::require_room(&disk, reserve, bytes, output::is_same_disk(&path, &storage)?.then_some(&*storage))
     }))
 }
 

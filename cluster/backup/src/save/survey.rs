@@ -194,7 +194,13 @@ impl Survey {
 
     fn add_own(&mut self, request: &Request<'_>, name: &str, title: String) {
         // The copy reports what cannot be read.
-        let Found { bytes, pods } = Found::here(request, name).unwrap_or_default();
+        let size = volume_copy::measure(&request.layout.dir().join(STORAGE), name).unwrap_or_default();
+        let pods = super::pods_dir(request.layout).and_then(|dir| mounted_by(&dir, name));
+        let pods = pods.unwrap_or_else(|error| {
+            self.failures.push(format!("{title}: it may not be of one instant with its Pods' other volumes: {error}"));
+            Vec::new()
+        });
+        let Found { bytes, pods } = Found::new(size, pods);
         self.volumes.push(Volume { name: name.to_owned(), title, chosen_claim: None, node: None, bytes, pods });
     }
 
@@ -316,7 +322,6 @@ fn is_same_tag(a: &Spec, b: &Spec) -> bool {
 }
 
 /// What a node reports of a volume: see [`Volume`].
-#[derive(Default)]
 struct Found {
     bytes: u64,
     pods: Vec<String>,
@@ -329,7 +334,7 @@ impl Found {
 
     fn here(request: &Request<'_>, name: &str) -> Result<Self> {
         let size = volume_copy::measure(&request.layout.dir().join(STORAGE), name)?;
-        Ok(Self::new(size, mounted_by(&super::pods_dir(request.layout), name)))
+        Ok(Self::new(size, mounted_by(&super::pods_dir(request.layout)?, name)?))
     }
 }
 

@@ -133,7 +133,10 @@ pub async fn confirm(session: &Session) -> Result<()> {
 
 /// For `cox status`: the nodes that ignore revocations, as after a downgrade. Sends nothing if none exist.
 pub(crate) async fn problems(session: &Session) -> Vec<String> {
-    let list = List::read(&session.layout.dir().join(revocation::FILE)).unwrap_or_default();
+    let list = match List::read(&session.layout.dir().join(revocation::FILE)) {
+        Ok(list) => list,
+        Err(error) => return vec![format!("cannot check the revocations: {error:#}")],
+    };
     if list.is_empty() {
         return Vec::new();
     }

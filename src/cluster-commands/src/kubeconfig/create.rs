@@ -76,7 +76,7 @@ pub(super) fn is_in_serving_certificate(layout: &Layout, server: &str) -> bool {
 /// Creates the file whole or not at all, readable only by the user who ran the command.
 fn write(path: &Path, text: &str, replace: bool) -> Result<()> {
     let failed = || format!("write {}", path.display());
-    if std::fs::metadata(path).is_ok_and(|existing| !existing.is_file()) {
+    if util::fs::metadata(path)?.is_some_and(|existing| !existing.is_file()) {
         bail!("cannot write {}: it is not a regular file\nhint: omit --output to print the kubeconfig", path.display());
     }
     let staged = Replace::private(Temporary::Random(".tmp"), Durability::File).stage(path).with_context(failed)?;

@@ -36,9 +36,20 @@ struct Record {
 
 /// The user's kubeconfig. That of a data directory does not count, because its cluster rewrites it.
 fn user_file(sudo: Option<&SudoUser>) -> Result<PathBuf> {
-    let mut listed = listed_files(Path::new(""))?;
-    listed.retain(|path| !path.parent().is_some_and(|dir| Layout::at(dir).is_ok_and(|layout| layout.is_ours())));
-    listed.iter().find(|path| path.exists()).or(listed.first()).cloned().map_or_else(|| default_file(sudo), Ok)
+    let mut listed = Vec::new();
+    for path in listed_files(Path::new(""))? {
+        // A directory that cannot be resolved fails when the file is read.
+        let layout = path.parent().and_then(|dir| Layout::at(dir).ok());
+        if !layout.map_or(Ok(false), |layout| layout.is_ours())? {
+            listed.push(path);
+        }
+    }
+    listed.iter().find(|path| may_exist(path)).or(listed.first()).cloned().map_or_else(|| default_file(sudo), Ok)
+}
+
+/// True after a failed probe, so that the file is read, which reports the error, and is never taken for one of ours.
+fn may_exist(path: &Path) -> bool {
+    util::fs::exists(path).unwrap_or(true)
 }
 
 fn as_user<T>(user: Option<&SudoUser>, work: impl FnOnce() -> Result<T>) -> Result<T> {
@@ -58,7 +69,8 @@ pub fn add(lab: &Lab, file: Option<&Path>) -> Result<String> {
     let user = sudo.filter(|user| user.controls(&path));
     let current = Kubeconfig::of(&as_user(user.as_ref(), || read(&path))?).current_context().to_owned();
     let name = format!("{PREFIX}{}", lab.name());
-    let mut record = Record { name, user, previous: vec![current.clone()], created_file: !path.exists(), file: path };
+    let mut record =
+        Record { name, user, previous: vec![current.clone()], created_file: !may_exist(&path), file: path };
     if let Some(other) = current.strip_prefix(PREFIX).filter(|name| lab::check_name(name).is_ok())
         && let Ok(Some(other)) = state_file::read::<Record>(&lab.dir().with_file_name(other).join(RECORD))
         && other.file == record.file
@@ -75,7 +87,7 @@ pub fn add(lab: &Lab, file: Option<&Path>) -> Result<String> {
     })?;
 
     let shown = super::quoted(&path.to_string_lossy());
-    let first_listed = listed_files(Path::new(""))?.into_iter().find(|listed| listed.exists());
+    let first_listed = listed_files(Path::new(""))?.into_iter().find(|listed| may_exist(listed));
     Ok(match first_listed.map_or(file.is_none(), |listed| listed == *path) {
         // sudo removes the variable, which may name another cluster.
         true if user.is_some() && std::env::var_os("KUBECONFIG").is_none() => {
@@ -105,7 +117,7 @@ fn entries_of(lab: &Lab, name: &str) -> Result<[Value; 3]> {
 /// Undoes [`add`] for the lab with this directory. Returns a message if another context has become current.
 pub fn remove(lab_dir: &Path) -> Result<Option<String>> {
     let record = state_file::read::<Record>(&lab_dir.join(RECORD))?;
-    let Some(record) = record.filter(|record| record.file.exists()) else { return Ok(None) };
+    let Some(record) = record.filter(|record| may_exist(&record.file)) else { return Ok(None) };
     as_user(record.user.as_ref(), || {
         let path = &record.file;
         let _lock = Lock::take(path)?;

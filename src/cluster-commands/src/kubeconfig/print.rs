@@ -41,13 +41,14 @@ pub fn run(args: &KubeconfigPrintArgs) -> Result<()> {
 fn wait_for_server(layout: &Layout) -> Result<()> {
     let (start, timeout) = (Instant::now(), startup::wait::configured_timeout()?);
     // `docker run --detach` returns before the process has started, or a wrapper script has reached it.
-    let is_in_container = CONTAINER_MARKERS.iter().any(|path| Path::new(path).exists());
+    // The markers only choose a timeout.
+    let is_in_container = CONTAINER_MARKERS.iter().any(|path| util::fs::exists(Path::new(path)).unwrap_or(false));
     let process_timeout = if is_in_container { timeout } else { PROCESS_TIMEOUT };
-    if layout.is_agent() || !nix::unistd::geteuid().is_root() {
+    if layout.is_agent()? || !nix::unistd::geteuid().is_root() {
         require_server(layout, COMMAND)?;
     }
     loop {
-        if layout.running().is_some() {
+        if layout.running()?.is_some() {
             match check_ready(layout) {
                 Ok(false) | Err(_) if start.elapsed() < timeout => {}
                 // A cluster that stays incomplete needs a kubeconfig to be examined.

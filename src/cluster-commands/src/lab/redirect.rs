@@ -1,6 +1,7 @@
 //! Runs a command that works on a data directory in a lab, and keeps it from a lab's files on this machine.
 
 use std::ffi::OsString;
+use std::io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -43,7 +44,12 @@ pub fn enter(name: &str, data_dir: &Path, args: &[OsString]) -> Result<ExitCode>
 pub fn refuse_node(matches: &ArgMatches) -> Result<()> {
     let innermost = std::iter::successors(Some(matches), |outer| Some(outer.subcommand()?.1)).last().unwrap_or(matches);
     let Ok(Some(data_dir)) = innermost.try_get_one::<PathBuf>(DATA_DIR) else { return Ok(()) };
-    let Ok(path) = data_dir.canonicalize() else { return Ok(()) };
+    let path = match data_dir.canonicalize() {
+        Ok(path) => path,
+        // The command itself explains these.
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => return Ok(()),
+        Err(error) => return Err(error).with_context(|| format!("resolve {}", data_dir.display())),
+    };
     // DATA/labs/NAME/NUMBER/data
     let open = || Lab::open(path.ancestors().nth(4)?, path.iter().nth_back(2)?.to_str()?).ok();
     if let Some(lab) = open()

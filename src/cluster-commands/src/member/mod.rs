@@ -59,11 +59,11 @@ pub struct Quorum {
     pub slow_disks: Vec<String>,
 }
 
-/// `None` if the server cannot be asked, which the other checks of `cox status` report.
-pub async fn quorum(session: &Session) -> Option<Quorum> {
-    let observed = observe(session).await.ok()?;
+/// Fails if the server cannot be asked.
+pub async fn quorum(session: &Session) -> Result<Quorum> {
+    let observed = observe(session).await?;
     let leader = observed.rows.iter().find(|row| Some(row.member.id) == observed.leader);
-    Some(Quorum {
+    Ok(Quorum {
         leader: leader.map(|row| row.member.name.clone()),
         members: observed.rows.len(),
         voters: observed.voters().count(),

@@ -37,7 +37,7 @@ pub fn run(args: &MemberRejoinArgs) -> Result<()> {
     let layout = Layout::at(&args.dir.data_dir)?;
     require_former_member(&layout)?;
     netns::enter(&layout)?;
-    let old = OldStore::read(&layout);
+    let old = OldStore::read(&layout)?;
     let candidates = match (&args.server, Pending::read(&layout)?) {
         (Some(server), _) => vec![server.clone()],
         (None, pending) => pending.map(|it| it.server).into_iter().chain(old.servers.clone()).collect(),
@@ -72,7 +72,7 @@ fn require_former_member(layout: &Layout) -> Result<()> {
     session::require_node(layout, "member rejoin")?;
     backup::restore::require_none_pending(layout)?;
     ensure!(
-        !layout.is_agent(),
+        !layout.is_agent()?,
         "this machine is an agent, which has no store\nhint: start it as before; if its servers have changed, with \
          `cox agent --server URL{}`. It keeps its volumes",
         place(layout)
@@ -80,20 +80,20 @@ fn require_former_member(layout: &Layout) -> Result<()> {
     if let Some(etcd) = ExternalEtcd::saved(layout)? {
         bail!("this server uses {etcd}, and has no store of its own\nhint: start it as before");
     }
-    ensure!(keys::server_keys::are_there(layout), "this machine has never been one of several servers");
+    ensure!(keys::server_keys::are_there(layout)?, "this machine has never been one of several servers");
     Ok(())
 }
 
 impl OldStore {
-    fn read(layout: &Layout) -> Self {
-        let remains = store::remains(&layout.store());
+    fn read(layout: &Layout) -> Result<Self> {
+        let remains = store::remains(&layout.store())?;
         let member = remains.ids.map(|ids| ids.member);
         let (members, is_damaged) = match backup::capture::read_store_files(layout) {
             Ok(read) => (read.state.cluster.members.values().cloned().collect(), false),
             Err(error) => (remains.members, matches!(error.downcast_ref(), Some(store::Error::Corrupt(_)))),
         };
         let others = members.into_iter().filter(|other| Some(other.id) != member);
-        Self { member, is_damaged, servers: others.flat_map(|other| other.client_urls).collect() }
+        Ok(Self { member, is_damaged, servers: others.flat_map(|other| other.client_urls).collect() })
     }
 
     /// Whether the cluster counts on this store: it is intact, or the other voters are no quorum without it.

@@ -90,10 +90,10 @@ pub fn run(args: &RotateArgs) -> Result<()> {
 pub(crate) async fn problem(session: &Session) -> Option<String> {
     let record = send(session, Action::Read).await.ok()??;
     let state = match record.phase {
-        Phase::Complete => {
-            let names = lagging::find(session, &record, &[], STATUS_TIMEOUT).await.ok()??.names;
-            format!("the old CA is still trusted on {names}")
-        }
+        Phase::Complete => match lagging::find(session, &record, &[], STATUS_TIMEOUT).await {
+            Ok(lagging) => format!("the old CA is still trusted on {}", lagging?.names),
+            Err(error) => return session::unreadable("the CA rotation", &error),
+        },
         phase => phase.to_string(),
     };
     Some(format!("the CA rotation has not finished ({state}); run `cox certificates rotate-ca --resume`"))

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::report::Report;
 
-const SOURCE: &str = "api-address";
+pub const SOURCE: &str = "api-address";
 const TIMEOUT: Duration = Duration::from_secs(8);
 
 pub struct Observed {
@@ -22,8 +22,8 @@ pub struct Observed {
 }
 
 /// Connects to the address. Returns `None` if the cluster has none.
-pub async fn observe(layout: &Layout) -> Option<Observed> {
-    let address = config::api_address::saved(layout).ok()??;
+pub async fn observe(layout: &Layout) -> Result<Option<Observed>> {
+    let Some(address) = config::api_address::saved(layout)? else { return Ok(None) };
     let holder = async {
         // After a restore on another network, the address is somebody else's. The server reports that with a hint.
         address_survey::subnet(address.ip()).ok()?;
@@ -35,7 +35,7 @@ pub async fn observe(layout: &Layout) -> Option<Observed> {
     };
     let (holder, conflicts) = tokio::join!(holder, conflicts);
     // An API server that cannot list objects is reported already.
-    Some(Observed { address, holder, conflicts: conflicts.unwrap_or_default() })
+    Ok(Some(Observed { address, holder, conflicts: conflicts.unwrap_or_default() }))
 }
 
 impl Observed {

@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use config::external_etcd::ExternalEtcd;
 use ctl_cluster::status::api::{Findings, list_nodes, report_nodes};
 use datadir::layout::Layout;
 use host::identity::Identity;
 use join::member;
 use kube::Client;
+use kube::config::Kubeconfig;
 use serde_json::json;
 
 use super::network;
@@ -26,7 +27,8 @@ pub async fn report(report: &mut Report, layout: &Layout, is_server: bool) -> Re
     };
     report_nodes(report, &nodes)?;
     network::report_families(report, layout, &nodes)?;
-    if let Some(ip) = own_address(layout).filter(|_| is_server) {
+    let kubeconfig = Kubeconfig::read_from(layout.kubeconfig()).context("read the server's kubeconfig")?;
+    if let Some(ip) = own_address(&kubeconfig).filter(|_| is_server) {
         let servers = match ExternalEtcd::saved(layout)? {
             Some(_) => network::running_servers(&client, &nodes).await,
             None => member::servers(layout, ip).await,
@@ -45,8 +47,7 @@ pub async fn report(report: &mut Report, layout: &Layout, is_server: bool) -> Re
 }
 
 /// This machine's address, as the administrator's kubeconfig has it.
-fn own_address(layout: &Layout) -> Option<IpAddr> {
-    let kubeconfig = kube::config::Kubeconfig::read_from(layout.kubeconfig()).ok()?;
+fn own_address(kubeconfig: &Kubeconfig) -> Option<IpAddr> {
     let server: http::Uri = kubeconfig.clusters.first()?.cluster.as_ref()?.server.as_ref()?.parse().ok()?;
     server.host()?.trim_matches(['[', ']']).parse().ok()
 }

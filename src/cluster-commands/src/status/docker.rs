@@ -11,7 +11,13 @@ use super::report::Report;
 /// Reports the engine if it runs or is enabled. `node_runs` tells whether an enabled one is expected to run.
 pub fn report(report: &mut Report, layout: &Layout, node_runs: bool) -> Result<()> {
     let files = Files::of(layout);
-    let (pid, is_enabled) = (files.running(), files.enabled().is_some());
+    let (pid, is_enabled) = match (files.running(), files.enabled()) {
+        (Ok(pid), Ok(enabled)) => (pid, enabled.is_some()),
+        (Err(error), _) | (_, Err(error)) => {
+            report.problems("docker", [format!("cannot check the Docker engine: {error:#}")]);
+            return Ok(());
+        }
+    };
     if pid.is_none() && !is_enabled {
         return Ok(());
     }

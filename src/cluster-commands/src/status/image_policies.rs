@@ -15,11 +15,14 @@ const RESPONSE_LIMIT: u64 = 4 << 20;
 /// What this machine's Docker engine reports.
 pub fn of_docker(layout: &Layout) -> Vec<String> {
     let files = Files::of(layout);
-    if files.running().is_none() || !layout.kubelet().join(POLICY_FILE).exists() {
-        return Vec::new();
-    }
-    let failed = |error| vec![format!("cannot check Docker's containers against the image policies: {error:#}")];
-    ask_engine(&files).unwrap_or_else(failed)
+    let check = || -> Result<Vec<String>> {
+        if files.running()?.is_none() || !util::fs::exists(layout.kubelet().join(POLICY_FILE))? {
+            return Ok(Vec::new());
+        }
+        ask_engine(&files)
+    };
+    check()
+        .unwrap_or_else(|error| vec![format!("cannot check Docker's containers against the image policies: {error:#}")])
 }
 
 fn ask_engine(files: &Files) -> Result<Vec<String>> {

@@ -78,10 +78,15 @@ pub fn report_disk(report: &mut Report, layout: &Layout, used: u64) -> Result<()
 /// The last errors in the log: current ones as problems, and older ones as notes.
 pub fn report_log(report: &mut Report, layout: &Layout) -> Result<()> {
     let log = layout.log_file();
-    let mut text = tail(&log).unwrap_or_default();
+    let mut read = |path: &Path| {
+        let text = util::fs::optional(tail(path));
+        report.problems("log", text.as_ref().err().map(|error| format!("cannot read {}: {error}", path.display())));
+        text.ok().flatten().unwrap_or_default()
+    };
+    let mut text = read(&log);
     if (text.len() as u64) < LOG_BYTES {
         // It may just have been rotated.
-        text.insert_str(0, &tail(&host::log_file::previous(&log)).unwrap_or_default());
+        text.insert_str(0, &read(&host::log_file::previous(&log)));
     }
     for (age, line) in errors(&text, Timestamp::now()) {
         match age <= CURRENT {

@@ -27,7 +27,7 @@ pub fn report_settings(report: &mut Report, layout: &Layout) -> Result<()> {
         "dns": network.dns_service_ip().to_string(), "domain": cluster_domain, "apiPort": https_port,
         "listenIPv6": listen_ipv6});
     report.field("network", settings);
-    if layout.kubeconfig().exists() {
+    if util::fs::exists(layout.kubeconfig())? {
         let families = if *listen_ipv6 { "" } else { ", IPv4 only (see --listen-ipv6)" };
         report.line(&format!("API       port {https_port}{families}"))?;
     }

@@ -15,7 +15,7 @@ use join::{credentials, known};
 use serde_json::json;
 
 use super::report::Report;
-use crate::session::Session;
+use crate::session::{Session, unreadable};
 use crate::{member, secrets};
 
 const TIMEOUT: Duration = Duration::from_secs(8);
@@ -27,18 +27,24 @@ pub struct Group {
     rotation: Option<String>,
     ca_rotation: Option<String>,
     revocations: Vec<String>,
+    /// Why the server could not be asked, if one of its files is unreadable.
+    failure: Option<String>,
 }
 
-/// Empty where the server cannot be asked. The other checks report that.
+/// Empty where the server cannot be asked. The other checks report that, unless a read has failed.
 pub async fn observe(layout: &Layout) -> Group {
-    let Ok(session) = Session::open(layout.clone(), "status") else { return Group::default() };
+    let session = match Session::open(layout.clone(), "status") {
+        Ok(session) => session,
+        Err(error) => return Group { failure: unreadable("the servers", &error), ..Group::default() },
+    };
     let (revocations, quorum, rotation, ca_rotation) = tokio::join!(
         crate::access::problems(&session),
         member::quorum(&session),
         secrets::problem(&session),
         crate::rotate_ca::problem(&session)
     );
-    Group { revocations, quorum, rotation, ca_rotation }
+    let failure = quorum.as_ref().err().and_then(|error| unreadable("the quorum", error));
+    Group { revocations, quorum: quorum.ok(), rotation, ca_rotation, failure }
 }
 
 impl Group {
@@ -49,6 +55,7 @@ impl Group {
             report_quorum(report, &Quorum { voters, reachable, needed, leader })?;
             report.problems("quorum", problems);
         }
+        report.problems("servers", self.failure);
         report.problems("access", self.revocations);
         report.problems("secrets", self.rotation);
         report.problems("certificates", self.ca_rotation);
@@ -58,12 +65,16 @@ impl Group {
 
 /// Asks each server that an agent knows whether it is ready, with the node's own certificate.
 pub async fn report_from_agent(report: &mut Report, layout: &Layout) -> Result<()> {
-    let Ok(Some(membership)) = credentials::stored(layout, None) else { return Ok(()) };
+    let mut fail = |error: anyhow::Error| {
+        report.problems("servers", [format!("cannot check the servers: {}", client::error::message(&*error))])
+    };
+    let Ok(Some(membership)) = credentials::stored(layout, None).map_err(&mut fail) else { return Ok(()) };
     let config =
         kubeconfig("https://kubernetes", &membership.ca_pem, "node", Credentials::Certificate(&membership.client));
-    let saved = std::fs::read_to_string(layout.servers()).unwrap_or_default();
+    let saved = util::fs::read_to_string(layout.servers()).map_err(|error| fail(error.into()));
+    let saved = saved.ok().flatten().unwrap_or_default();
     let listed: Vec<Authority> = saved.lines().filter_map(|line| line.parse().ok()).collect();
-    let record = Record::read(layout).unwrap_or_default();
+    let record = Record::read(layout).map_err(fail).unwrap_or_default();
     let named = record.last_start.get("server").and_then(|setting| known::authority(setting.values.first()?).ok());
     let addresses: Vec<&Authority> = listed.iter().chain(named.iter().filter(|at| !listed.contains(at))).collect();
     let results = join_all(addresses.iter().map(|at| check(&config, at))).await;

@@ -35,7 +35,7 @@ pub fn run(action: &BuilderAction) -> Result<()> {
 /// The builder of a data directory that exists, so that a mistyped path does not look like an empty cache.
 fn existing(dir: &DirArgs) -> Result<Builder> {
     let layout = Layout::at(&dir.data_dir)?;
-    ensure!(layout.is_ours(), "there is no cluster or build cache in {}", layout.dir().display());
+    ensure!(layout.is_ours()?, "there is no cluster or build cache in {}", layout.dir().display());
     Ok(open_builder(&layout, &Registries::default())?.0)
 }
 
@@ -45,7 +45,7 @@ fn print_json(builder: &Builder) -> Result<()> {
             "lastUsed": Timestamp::try_from(record.last_used).ok()})
     };
     let records: Vec<_> = builder.usage().context("read the build cache")?.iter().map(entry).collect();
-    print(&format!("{:#}", json!({"records": records, "limitBytes": builder.cache_limit()})))
+    print(&format!("{:#}", json!({"records": records, "limitBytes": builder.cache_limit()?})))
 }
 
 fn usage(builder: &Builder) -> Result<()> {
@@ -63,7 +63,7 @@ fn usage(builder: &Builder) -> Result<()> {
     print(&format!(
         "\ntotal {} of {}; images also use {} of it",
         size::display(total),
-        size::display(builder.cache_limit()),
+        size::display(builder.cache_limit()?),
         size::display(shared)
     ))
 }

@@ -26,11 +26,11 @@ pub async fn apply(args: &LimitArgs, layout: &Layout, request: &mut Request) -> 
         return Ok(());
     }
     let mut restriction = Restriction { deny: args.deny_range.clone(), allow: args.allow_range.clone(), egress: None };
-    if layout.running().is_some() && !layout.is_agent() {
+    if layout.running()?.is_some() && !layout.is_agent()? {
         let listed = tokio::time::timeout(API_TIMEOUT, Box::pin(cluster_ranges(layout))).await;
         let ranges = listed.context("the API server did not respond").and_then(|ranges| ranges);
         restriction.deny.extend(ranges.context("list the addresses that an isolated build must not reach")?);
-    } else if args.deny_range.is_empty() && (layout.is_agent() || layout.pki().join("ca.key").exists()) {
+    } else if args.deny_range.is_empty() && (layout.is_agent()? || util::fs::exists(layout.pki().join("ca.key"))?) {
         note("warning: only a running server knows the cluster's other addresses; name them with --deny-range");
     }
     // The prefix keeps these apart from the caches of Apps, whose names have no colon.

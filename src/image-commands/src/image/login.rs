@@ -59,7 +59,7 @@ pub fn logout(registry: &str, dir: &DirArgs) -> Result<()> {
     require_root("image")?;
     let host = registry_host(registry).map_err(|error| anyhow!(error))?;
     let (path, inherited) = config_file(&Layout::at(&dir.data_dir)?)?;
-    let has_logins = path.exists() || !inherited.is_empty();
+    let has_logins = util::fs::exists(&path)? || !inherited.is_empty();
     let removed = has_logins && edit(&path, inherited, |entries| remove_host(entries, &host))?;
     print(&if removed { format!("logged out of {host}") } else { format!("not logged in to {host}") })
 }
@@ -67,11 +67,18 @@ pub fn logout(registry: &str, dir: &DirArgs) -> Result<()> {
 /// The file to change. If it does not exist yet, also the entries of the older `.dockercfg` that it will hide.
 fn config_file(layout: &Layout) -> Result<(PathBuf, Entries)> {
     let own = keyring::docker_directory().join("config.json");
-    match keyring::files(&layout.kubelet()).into_iter().find(|(path, _)| path.exists()) {
-        Some((path, Format::ConfigJson)) => Ok((fs::canonicalize(&path).unwrap_or(path), Entries::new())),
-        Some((path, Format::Legacy)) => Ok((own, read_object(&path)?.unwrap_or_default())),
-        None => Ok((own, Entries::new())),
+    for (path, format) in keyring::files(&layout.kubelet()) {
+        if !util::fs::exists(&path)? {
+            continue;
+        }
+        return Ok(match format {
+            Format::ConfigJson => {
+                (fs::canonicalize(&path).with_context(|| format!("resolve {}", path.display()))?, Entries::new())
+            }
+            Format::Legacy => (own, read_object(&path)?.unwrap_or_default()),
+        });
     }
+    Ok((own, Entries::new()))
 }
 
 /// `None` if the file is missing or blank.
@@ -104,7 +111,7 @@ fn edit<T>(path: &Path, inherited: Entries, change: impl FnOnce(&mut Entries) ->
     };
     let result = change(&mut entries);
     config.insert("auths".into(), entries.into());
-    let owner = fs::metadata(path).or_else(|_| fs::metadata(directory))?;
+    let owner = util::fs::metadata(path)?.map_or_else(|| fs::metadata(directory), Ok)?;
     write_private(path, format!("{:#}\n", Value::from(config)).as_bytes())?;
     std::os::unix::fs::chown(path, Some(owner.uid()), Some(owner.gid()))
         .with_context(|| format!("set the owner of {}", path.display()))?;

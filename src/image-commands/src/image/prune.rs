@@ -86,12 +86,17 @@ fn prune(args: &PruneArgs, layout: &Layout, store: &Store, removed: &mut Removed
 fn remove_named(args: &PruneArgs, layout: &Layout, store: &Store, removed: &mut Removed) -> Result<()> {
     let (images, local_tags) = (store.all().context("list the images")?, LocalTags::new(&layout.runtime()));
     let named = if args.include_local { wait(references::of_cluster(layout, store))? } else { BTreeSet::new() };
-    let archived = addons::images::of_archives(layout).context("read which images are in the add-on folder")?;
-    let archived: BTreeSet<String> = archived.iter().filter_map(|name| Some(store.find(name).ok()??.0)).collect();
+    let mut archived = BTreeSet::new();
+    for name in addons::images::of_archives(layout).context("read which images are in the add-on folder")? {
+        archived.extend(store.find(&name).with_context(|| format!("find image {name}"))?.map(|(id, _)| id));
+    }
     let (used, mut local) = (in_use(layout, store)?, 0);
     for (id, record) in images.by_id.iter().filter(|(id, record)| !record.is_dangling() && !used.contains(*id)) {
-        let is_made_here = |tag: &String| local_tags.get(tag).is_some_and(|tag| tag.spec.image_id == *id);
-        match source(record, record.tags.iter().any(is_made_here)) {
+        let mut has_local_tag = false;
+        for tag in &record.tags {
+            has_local_tag |= local_tags.get(tag)?.is_some_and(|tag| tag.spec.image_id == *id);
+        }
+        match source(record, has_local_tag) {
             Source::App => {}
             _ if archived.contains(id) => note(&format!("kept {}: it is in the add-on folder", names(record))),
             Source::Local if !args.include_local => local += 1,
@@ -114,7 +119,7 @@ fn remove_named(args: &PruneArgs, layout: &Layout, store: &Store, removed: &mut 
 fn in_use(layout: &Layout, store: &Store) -> Result<BTreeSet<String>> {
     let mut ids = store.images_of_pods().context("find the images that Pods use")?;
     let engine = docker_engine::state::Files::of(layout);
-    if engine.is_ours() {
+    if engine.is_ours()? {
         ids.extend(docker::images_of_containers(&engine.directory).context("find the images of Docker's containers")?);
     }
     Ok(ids)

@@ -22,10 +22,10 @@ pub fn run(store: &Store, images: &[String], output: Option<&Path>) -> Result<()
 
 /// A regular file is replaced only by a complete archive.
 fn to_file(store: &Store, images: &[String], path: &Path) -> io::Result<()> {
-    if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
+    if util::fs::metadata(path)?.is_some_and(|metadata| !metadata.is_file()) {
         return store.save(images, &mut File::options().write(true).open(path)?);
     }
-    let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
+    let path = util::fs::optional(fs::canonicalize(path))?.map_or_else(|| std::path::absolute(path), Ok)?;
     // The images may be removed next, so the archive must survive a power cut.
     let staged = Replace::private(Temporary::Random(".cox-save-"), Durability::File).stage(&path)?;
     store.save(images, &mut staged.file())?;

@@ -52,7 +52,7 @@ pub fn run(args: &ScanArgs) -> Result<()> {
 
 fn scan_image(args: &ScanArgs) -> Result<ImageReport> {
     let (image, RegistryFileArgs { dir, private_registry }) = (&args.image, &args.registries);
-    if !nix::unistd::geteuid().is_root() || !Layout::at(&dir.data_dir)?.is_ours() {
+    if !nix::unistd::geteuid().is_root() || !Layout::at(&dir.data_dir)?.is_ours()? {
         ensure!(private_registry.is_none(), "--private-registry needs root on a node");
         note(&format!("note: scanning {image} in its registry; a node's own images need root on that node"));
         return Ok(scan::local::scan(image, None, args.max_db_age));

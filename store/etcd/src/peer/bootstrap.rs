@@ -109,13 +109,13 @@ impl Membership {
         }
         if !store::is_there(&config.dir)? {
             config.beginning = match self.start {
-                _ if rejoin::is_under_way(&config.dir) => self.come_back(&post, &config.dir).await?,
+                _ if rejoin::is_under_way(&config.dir)? => self.come_back(&post, &config.dir).await?,
                 Start::Founder => self.found(&post).await?,
                 Start::Added => self.join(&post, &config.dir).await?,
                 Start::Alone => Beginning::Alone,
                 Start::Joins => self.enroll(&post, &config.dir).await?,
             };
-        } else if self.was_given_up(&post, &config.dir).await {
+        } else if self.was_given_up(&post, &config.dir).await? {
             tracing::warn!("store: this member was removed before it had caught up; joining as a new member");
             config.beginning = self.begin_anew(&post, &config.dir).await?;
         }
@@ -127,7 +127,7 @@ impl Membership {
             opened => opened?,
         };
         post.of(&store);
-        if rejoin::is_under_way(&config.dir) {
+        if rejoin::is_under_way(&config.dir)? {
             task::spawn(rejoin::finish(store.clone()));
         }
         task::spawn(self.introduce(store.clone()));
@@ -136,7 +136,7 @@ impl Membership {
 
     /// A member of several is given everything anew; a lone one's data are all there is.
     async fn mend(&self, post: &Post, dir: &Path, damage: Error) -> Result<Beginning, BeginError> {
-        if self.others(&store::remains(dir)).is_empty() {
+        if self.others(&store::remains(dir)?).is_empty() {
             return Err(damage.into());
         }
         tracing::error!(%damage, "store: rejoining as a new member and copying the data from the other members");

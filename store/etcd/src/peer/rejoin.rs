@@ -26,25 +26,26 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(25);
 
 /// Whether a member that lost its data has begun to come back, and does not vote yet.
-pub fn is_under_way(dir: &Path) -> bool {
-    dir.join(MARK).exists()
+pub fn is_under_way(dir: &Path) -> Result<bool, Error> {
+    let mark = Mark::of(dir);
+    mark.path.try_exists().map_err(|error| mark.error("inspect", error))
 }
 
 impl Membership {
     /// Whether the others removed this member before it had everything: who does not come for a minute holds up others.
-    pub(super) async fn was_given_up(&self, post: &Post, dir: &Path) -> bool {
-        if !is_under_way(dir) {
-            return false;
+    pub(super) async fn was_given_up(&self, post: &Post, dir: &Path) -> Result<bool, Error> {
+        if !is_under_way(dir)? {
+            return Ok(false);
         }
-        let remains = store::remains(dir);
-        let Some(me) = remains.ids else { return false };
+        let remains = store::remains(dir)?;
+        let Some(me) = remains.ids else { return Ok(false) };
         let known = roster_of(post, &self.others(&remains)).await;
-        known.is_ok_and(|known| known.cluster == me.cluster && known.removed.contains(&me.member))
+        Ok(known.is_ok_and(|known| known.cluster == me.cluster && known.removed.contains(&me.member)))
     }
 
     /// Lets the cluster forget what this member was and add it as a learner. Whatever fails, it can be done again.
     pub(super) async fn come_back(&self, post: &Post, dir: &Path) -> Result<Beginning, BeginError> {
-        let remains = store::remains(dir);
+        let remains = store::remains(dir)?;
         let known = members_of(post, &self.others(&remains)).await;
         let (cluster, mut members) = known.map_err(BeginError::NobodyAnswers)?;
         if let Some(ids) = remains.ids.filter(|ids| ids.cluster != cluster) {

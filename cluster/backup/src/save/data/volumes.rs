@@ -56,7 +56,9 @@ impl Data<'_> {
             let (what, bytes) =
                 (format!("copying {title}"), group.iter().fold(0, |sum, it| it.bytes.saturating_add(sum)));
             let copied = self.write_group(&group, out, &what, bytes).with_context(|| title.clone())?;
-            let is_gone = |it: &&Volume| it.chosen_claim.is_none() && !self.storage.join(&it.name).exists();
+            let is_gone = |it: &&Volume| {
+                it.chosen_claim.is_none() && matches!(util::fs::exists(self.storage.join(&it.name)), Ok(false))
+            };
             let (lines, why) = match copied {
                 Ok(report) => {
                     self.record(&group, title, report, outcome)?;

@@ -29,8 +29,8 @@ const GZIP: [u8; 2] = [0x1f, 0x8b];
 pub(super) async fn of_cluster(layout: &Layout, store: &Store) -> Result<BTreeSet<String>> {
     let cause = "cannot tell which images the cluster needs";
     let hint = "hint: remove single images with `cox image remove`";
-    ensure!(!layout.is_agent(), "{cause}: this machine is an agent\n{hint}");
-    ensure!(layout.running().is_some(), "{cause}: it is not running\n{hint}, or start it");
+    ensure!(!layout.is_agent()?, "{cause}: this machine is an agent\n{hint}");
+    ensure!(layout.running()?.is_some(), "{cause}: it is not running\n{hint}, or start it");
     let client = Objects::new(client::from_kubeconfig(&layout.kubeconfig()).await.context(cause)?);
     let workloads = WORKLOADS.iter().flat_map(|(version, all)| all.iter().map(|it| collection(version, None, it)));
     let secrets = RELEASES.map(|name| with_query("/api/v1/secrets", "fieldSelector", &format!("type={name}")));
