@@ -42,7 +42,7 @@ pub fn run(mut args: AgentArgs) -> Result<()> {
     // Before any file is synced, which on a busy disk takes longer than the socket holders wait.
     handover::attach(&args.dir.data_dir);
     let token = args.token.as_deref().map(JoinToken::parse).transpose()?;
-    let existed = args.dir.data_dir.exists();
+    let existed = util::fs::exists(&args.dir.data_dir)?;
     let layout = Layout::create(&args.dir.data_dir)?;
     backup::restore::require_none_pending(&layout)?;
     let lock = layout.lock()?;
@@ -60,7 +60,9 @@ pub fn run(mut args: AgentArgs) -> Result<()> {
         Err(error) => return refuse(lock, error),
     };
     let runtime = host::allocator::runtime().context("start the async runtime")?;
-    if let Some(token) = token.as_ref().filter(|_| layout.is_agent()) {
+    if let Some(token) = &token
+        && layout.is_agent()?
+    {
         block::on(&runtime, Box::pin(join::left_out::discard_credentials(&layout, &args.server, token, &progress)))?;
     }
     let servers = known::recall(&layout, &args.server)?;
@@ -70,7 +72,7 @@ pub fn run(mut args: AgentArgs) -> Result<()> {
     let learned = block::on(&runtime, Box::pin(futures::future::try_join(network, must_rejoin)));
     let is_revoked = matches!(learned, Ok((_, true)));
     let learned = learned.and_then(|(network, _)| machine.set_network(network));
-    machine.set_cluster_plugin(network_plugin::is_saved(&layout));
+    machine.set_cluster_plugin(network_plugin::is_saved(&layout)?);
     let member = Member { layout: &layout, servers: &servers, token: token.as_ref(), machine: &machine };
     // Before detaching: the person who waits hears at once why it may not be.
     let membership = match learned.and_then(|()| admitted(&runtime, &member, &args.server, is_revoked, &progress)) {
@@ -93,7 +95,7 @@ fn describe(layout: &Layout, args: &mut AgentArgs, progress: &Progress) -> Resul
     late_address::wait(layout, &mut args.node, None, None, progress)?;
     let mut machine = machine(&startup::machine::named(layout, &args.node)?)?;
     let metadata = machine.configure(&args.start, Mode::Agent)?;
-    machine.set_cluster_plugin(network_plugin::is_saved(layout));
+    machine.set_cluster_plugin(network_plugin::is_saved(layout)?);
     Ok((machine, metadata))
 }
 
@@ -111,7 +113,7 @@ fn admitted(
         join::revoked::replace_machine_key(member.layout, member.machine)?;
     } else if let Some(stored) = credentials::stored(member.layout, member.token)? {
         // What is due is renewed while the node runs; the server may be away just now.
-        if credentials::standings(member.layout, &stored, member.machine, now).0 != Standing::Useless {
+        if credentials::standings(member.layout, &stored, member.machine, now)?.0 != Standing::Useless {
             return Ok(stored);
         }
         progress.reached(&format!("the node's certificate is damaged or has expired (the clock shows {now:.0})"));
@@ -151,6 +153,7 @@ async fn serve(
         };
         problems::problems(member.layout, member.machine, &clients).set("machine", machine_problems.clone());
         let mut parts = Parts::new();
+        parts.report_to(member.machine.failures.clone());
         let (name, has_external_runtime) = (&member.machine.name, member.machine.has_external_runtime);
         addons::images::start(member.layout, name, has_external_runtime, client.clone(), &mut parts).await?;
         let Member { layout, machine, .. } = member;

@@ -15,7 +15,7 @@ Stopping the container stops the Pods gracefully.";
 
 /// Starts the container's init process, and returns in the node's. Does nothing on a machine.
 pub fn enter(dir: &DirArgs, node: &NodeArgs) -> Result<()> {
-    if !container_init::is_main_program() {
+    if !container_init::is_main_program()? {
         return Ok(());
     }
     ensure!(

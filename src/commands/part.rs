@@ -126,6 +126,7 @@ async fn serve(args: &PartArgs, part: Part, own: OwnArgs<'_>, layout: &Layout) -
     };
     let progress = Progress::start();
     let mut parts = Parts::new();
+    parts.report_to(machine.failures.clone());
     if let Some(args) = own.api {
         let api_settings = ApiSettings::load(&args.api, layout.dir(), &machine.disabled)?;
         let adjust = |config: &mut apiserver::Config| {
@@ -215,6 +216,7 @@ async fn serve(args: &PartArgs, part: Part, own: OwnArgs<'_>, layout: &Layout) -
         let Some(network) = restart? else { return Ok(()) };
         machine.set_network(network)?;
         parts = Parts::new();
+        parts.report_to(machine.failures.clone());
     }
 }
 

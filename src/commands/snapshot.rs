@@ -41,7 +41,7 @@ fn save(file: &Path, source: &SourceArgs) -> Result<()> {
     if source.endpoints.is_empty() {
         ctl_cluster::local::require_access(&source.data_dir, "snapshot save")?;
     }
-    let cluster = cluster_of(&source.data_dir).filter(|_| source.endpoints.is_empty());
+    let cluster = if source.endpoints.is_empty() { cluster_of(&source.data_dir)? } else { None };
     let bytes = if let Some(layout) = &cluster {
         layout.refuse_agent("snapshot save")?;
         save_of_server(file, layout)?
@@ -67,12 +67,17 @@ fn save(file: &Path, source: &SourceArgs) -> Result<()> {
 }
 
 /// The cluster's data directory, if `dir` is that or its `store`.
-pub(super) fn cluster_of(dir: &Path) -> Option<Layout> {
-    let dir = std::path::absolute(dir).ok()?;
+pub(super) fn cluster_of(dir: &Path) -> Result<Option<Layout>> {
+    let dir = std::path::absolute(dir).with_context(|| format!("resolve {}", dir.display()))?;
     let parent = dir.parent().filter(|_| dir.ends_with("store"));
-    let mut candidates = [Some(&*dir), parent].into_iter().flatten().filter_map(|dir| Layout::at(dir).ok());
-    candidates
-        .find(|layout| layout.pki().is_dir() && (layout.is_ours() || layout.pki().join("encryption.key").exists()))
+    for candidate in [Some(&*dir), parent].into_iter().flatten() {
+        let layout = Layout::at(candidate)?;
+        let pki = layout.pki();
+        if util::fs::is_dir(&pki)? && (layout.is_ours()? || util::fs::exists(pki.join("encryption.key"))?) {
+            return Ok(Some(layout));
+        }
+    }
+    Ok(None)
 }
 
 /// Saves the store of `cox up` or of any one of several servers, running or stopped.
@@ -133,7 +138,7 @@ fn to_json(state: &State) -> serde_json::Value {
 
 /// The nodes would stop all their Pods, and lose the claims of their volumes.
 fn require_same_cluster(file: &Path, state: &State, dir: &Path) -> Result<()> {
-    match cluster_of(dir) {
+    match cluster_of(dir)? {
         Some(layout) if Relation::of_snapshot(&layout, state) == Relation::Other => bail!(
             "cannot restore: {} is the snapshot of another cluster than the one in {}\nhint: check the file, or put \
              that cluster's pki/ in place first. To restore it with the present keys, pass --replace-cluster",
@@ -148,10 +153,11 @@ fn restore(mut state: State, dir: &Path, skipped: i64) -> Result<()> {
     if skipped > 0 {
         bump_revision(&mut state, skipped)?;
     }
-    let cluster = cluster_of(dir);
+    let cluster = cluster_of(dir)?;
     let dir = cluster.as_ref().map_or(dir.to_owned(), Layout::store);
     let lost = cluster.as_ref().and_then(|layout| ::backup::restore::revocations::lost(Some(layout), &state));
-    let keys = cluster.and_then(|layout| std::fs::read_to_string(layout.pki().join("encryption.key")).ok());
+    let keys = cluster.map(|layout| util::fs::read(layout.pki().join("encryption.key"))).transpose()?.flatten();
+    let keys = keys.and_then(|bytes| String::from_utf8(bytes).ok());
     let (what, warnings) = (describe(&state), registry::undecryptable_secrets(&state, &keys.unwrap_or_default()));
     store::restore(&dir, state)?;
     print(&format!("restored to {}: {what}", dir.display()))?;

@@ -123,7 +123,7 @@ pub fn run(mut args: UpArgs, role: Role) -> Result<()> {
     require_root(role.command())?;
     // Before any file is synced, which on a busy disk takes longer than the socket holders wait.
     handover::attach(&args.dir.data_dir);
-    let existed = args.dir.data_dir.exists();
+    let existed = util::fs::exists(&args.dir.data_dir)?;
     let layout = Layout::create(&args.dir.data_dir)?;
     restore::require_none_pending(&layout)?;
     let lock = layout.lock()?;

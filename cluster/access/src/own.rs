@@ -21,26 +21,38 @@ fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.trim().strip_prefix(name))
 }
 
-fn embedded(kubeconfig: &Path) -> Option<Vec<u8>> {
-    STANDARD.decode(field(&fs::read_to_string(kubeconfig).ok()?, CERTIFICATE_FIELD)?).ok()
+fn embedded(kubeconfig: &Path) -> Result<Option<Vec<u8>>> {
+    let text = util::fs::read(kubeconfig)?.and_then(|bytes| String::from_utf8(bytes).ok());
+    Ok(text.and_then(|text| STANDARD.decode(field(&text, CERTIFICATE_FIELD)?).ok()))
+}
+
+/// A damaged certificate authenticates nobody, so it has no record.
+fn record(layout: &Layout, pem: Option<Vec<u8>>) -> Result<Option<Record>> {
+    match pem.map(|pem| Record::new(layout, &pem, Source::Server)).transpose() {
+        Err(error) if !error.is::<std::io::Error>() => Ok(None),
+        result => result,
+    }
 }
 
 /// The certificate of the administrator's kubeconfig.
-pub fn admin(layout: &Layout) -> Option<Record> {
-    Record::new(layout, &embedded(&layout.kubeconfig())?, Source::Server).ok()
+pub fn admin(layout: &Layout) -> Result<Option<Record>> {
+    record(layout, embedded(&layout.kubeconfig())?)
 }
 
 /// The certificates of the server's components, including those that run as separate processes.
-pub fn components(layout: &Layout) -> Vec<Record> {
-    let read = |entry: fs::DirEntry| match entry.file_name().to_str()? {
-        name if name.strip_suffix(".crt").is_some_and(|name| keys::revoked::CLIENTS.contains(&name)) => {
-            fs::read(entry.path()).ok()
-        }
-        name if name.ends_with(".kubeconfig") => embedded(&entry.path()),
-        _ => None,
-    };
-    let all = fs::read_dir(layout.pki()).into_iter().flatten().flatten().filter_map(read);
-    all.filter_map(|pem| Record::new(layout, &pem, Source::Server).ok()).collect()
+pub fn components(layout: &Layout) -> Result<Vec<Record>> {
+    let mut all = Vec::new();
+    for entry in util::fs::list(layout.pki())? {
+        let pem = match entry.name.to_str().unwrap_or_default() {
+            name if name.strip_suffix(".crt").is_some_and(|name| keys::revoked::CLIENTS.contains(&name)) => {
+                util::fs::read(&entry.path)?
+            }
+            name if name.ends_with(".kubeconfig") => embedded(&entry.path)?,
+            _ => None,
+        };
+        all.extend(record(layout, pem)?);
+    }
+    Ok(all)
 }
 
 pub fn issue_admin(layout: &Layout) -> Result<Pair> {

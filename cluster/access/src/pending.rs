@@ -21,16 +21,14 @@ pub fn add(layout: &Layout, pem: &str, source: Source) -> Result<Record> {
     let mut record = Record::new(layout, pem.as_bytes(), source)?;
     let (path, dir) = (layout.dir().join(revocation::FILE), dir(layout));
     record.generation = List::read(&path).with_context(|| format!("read {}", path.display()))?.generation(&record.user);
-    std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+    util::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
     state_file::write(&dir.join(format!("{}.json", record.id)), &record)?;
     Ok(record)
 }
 
 /// Moves the waiting records to the store.
 pub(crate) async fn import(layout: &Layout, kv: &dyn Kv, list: &List, server: &str) -> Result<()> {
-    let Ok(entries) = std::fs::read_dir(dir(layout)) else { return Ok(()) };
-    for entry in entries {
-        let path = entry.context("list the pending certificate records")?.path();
+    for util::fs::Entry { path, .. } in util::fs::list(dir(layout))? {
         if path.extension().is_none_or(|extension| extension != "json") {
             continue;
         }
@@ -42,6 +40,7 @@ pub(crate) async fn import(layout: &Layout, kv: &dyn Kv, list: &List, server: &s
                 std::fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
             }
             Ok(None) => {}
+            Err(error) if error.is::<std::io::Error>() => return Err(error),
             Err(error) => tracing::error!(error = util::error::chain(&*error), "skipped a certificate record"),
         }
     }

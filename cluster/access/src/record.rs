@@ -68,7 +68,12 @@ impl Record {
         let (_, parsed) = X509Certificate::from_der(&der).ok().context("the certificate is malformed")?;
         // A signer accepts a request without a common name. Such a certificate authenticates nobody.
         let (id, user) = revocation::Certificate::from_der(&der).map(|it| (it.id, it.user)).unwrap_or_default();
-        let signer = AUTHORITIES.into_iter().find_map(|name| Some((name, issuer(layout, name, &parsed)?)));
+        let mut signer = None;
+        for name in AUTHORITIES {
+            if signer.is_none() {
+                signer = issuer(&authorities(layout, name)?, &parsed).map(|issuer| (name, issuer));
+            }
+        }
         let (authority, issuer) = signer.unwrap_or_default();
         Ok(Self {
             id,
@@ -86,21 +91,24 @@ impl Record {
 }
 
 /// The certificates of one of [`AUTHORITIES`]. It has two during a rotation.
-fn authorities(layout: &Layout, name: &str) -> impl Iterator<Item = CertificateDer<'static>> {
-    CertificateDer::pem_file_iter(layout.pki().join(format!("{name}.crt"))).into_iter().flatten().map_while(Result::ok)
+fn authorities(layout: &Layout, name: &str) -> Result<Vec<CertificateDer<'static>>> {
+    let pem = util::fs::read(layout.pki().join(format!("{name}.crt")))?.unwrap_or_default();
+    Ok(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok).collect())
 }
 
 /// Leaves out the certificates whose CA a rotation has dropped.
-pub(crate) fn without_former_issuers(layout: &Layout, mut all: Vec<Listed>) -> Vec<Listed> {
-    let trusted = AUTHORITIES.into_iter().flat_map(|name| authorities(layout, name));
-    let trusted: Vec<String> = trusted.filter_map(|ca| public_key_hash(&ca).ok()).collect();
+pub(crate) fn without_former_issuers(layout: &Layout, mut all: Vec<Listed>) -> Result<Vec<Listed>> {
+    let mut trusted = Vec::new();
+    for name in AUTHORITIES {
+        trusted.extend(authorities(layout, name)?.iter().filter_map(|ca| public_key_hash(ca).ok()));
+    }
     all.retain(|it| it.record.issuer.is_empty() || trusted.contains(&it.record.issuer));
-    all
+    Ok(all)
 }
 
-fn issuer(layout: &Layout, name: &str, certificate: &X509Certificate<'_>) -> Option<String> {
-    let has_signed = |der: &CertificateDer<'_>| {
+fn issuer(authorities: &[CertificateDer<'static>], certificate: &X509Certificate<'_>) -> Option<String> {
+    let has_signed = |der: &&CertificateDer<'_>| {
         X509Certificate::from_der(der).is_ok_and(|(_, ca)| certificate.verify_signature(Some(ca.public_key())).is_ok())
     };
-    public_key_hash(&authorities(layout, name).find(has_signed)?).ok()
+    public_key_hash(authorities.iter().find(has_signed)?).ok()
 }

@@ -135,7 +135,7 @@ impl Service {
                 return Ok(to_value(Synced { node: self.node.clone(), uses: uses.clone(), problem })?);
             }
             Action::Certificates => {
-                return Ok(to_value(without_former_issuers(&self.layout, ledger::certificates(kv).await?))?);
+                return Ok(to_value(without_former_issuers(&self.layout, ledger::certificates(kv).await?)?)?);
             }
             Action::RevokeCertificates { by_id, records } => {
                 ledger::revoke_certificates(kv, &by_id).await?;
@@ -237,7 +237,7 @@ impl Service {
             if saved.as_ref() == Some(&uses) {
                 return Ok(());
             }
-            std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+            util::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
             state_file::write(&dir.join(USES_FILE), &uses)
         };
         tokio::task::spawn_blocking(save).await?
@@ -247,8 +247,8 @@ impl Service {
     async fn record_own(&self) -> Result<()> {
         let mut recorded = self.recorded.lock().await;
         let (kv, current) = (&*self.kv, self.gate.current());
-        let (list, mut records) = (&current.list, own::components(&self.layout));
-        match own::admin(&self.layout) {
+        let (list, mut records) = (&current.list, own::components(&self.layout)?);
+        match own::admin(&self.layout)? {
             Some(admin) if list.refuses(&admin.id, &admin.user) => {
                 self.replace_admin(list.generation(&admin.user)).await?
             }

@@ -129,7 +129,7 @@ impl Directory {
             return Ok(());
         }
         let chain = bundle::split(&certificate);
-        let is_new = !self.0.join("encryption.key").exists();
+        let is_new = !util::fs::exists(self.0.join("encryption.key"))?;
         if is_new && (chain.len() != 1 || bundle::is_intermediate(&certificate)) {
             let checked = supplied::check(&Pair { certificate, key }, names, now);
             checked.with_context(|| format!("cannot use the CA in {}", self.0.join(CA).display()))?;
@@ -208,11 +208,14 @@ impl Directory {
 
     /// The names of the files that start with `prefix`, oldest first.
     fn list(&self, prefix: &str) -> Result<Vec<String>> {
-        let entries = fs::read_dir(&self.0).with_context(|| format!("list {}", self.0.display()))?;
-        let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-        let mut names: Vec<String> = names.filter(|name| name.starts_with(prefix)).collect();
-        names.sort_by_key(|name| fs::metadata(self.0.join(name)).and_then(|it| it.modified()).ok());
-        Ok(names)
+        let mut files = Vec::new();
+        for entry in util::fs::list(&self.0)? {
+            let Some(name) = entry.name.to_str().filter(|name| name.starts_with(prefix)) else { continue };
+            let modified = util::fs::metadata(&entry.path)?.and_then(|it| it.modified().ok());
+            files.push((modified, name.to_owned()));
+        }
+        files.sort();
+        Ok(files.into_iter().map(|(_, name)| name).collect())
     }
 
     /// Changes the files as a verified order asks. Returns `false` if this machine has reached or passed that phase.
@@ -223,7 +226,7 @@ impl Directory {
             return Ok(false);
         }
         let mut keys = None;
-        if self.0.join(CA_KEY).exists() {
+        if util::fs::exists(self.0.join(CA_KEY))? {
             let missing = "this server did not get the new keys; remove it, and join it again after the rotation";
             let staged = self.staged(&id)?.filter(|it| it.rotation.ca == ordered.rotation.ca).context(missing)?;
             (ordered.rotation, keys) = (staged.rotation, Some(staged.keys));

@@ -35,7 +35,7 @@ fn of_machine(args: &CheckArgs) -> Result<Vec<Finding>> {
         anyhow::bail!("--peers tests an API address, but none is set\nhint: add `server --api-address IP`");
     }
     anyhow::ensure!(args.peers.len() <= MAX_PEERS, "--peers takes at most {MAX_PEERS} addresses");
-    if start.layout.running().is_some() {
+    if start.layout.running()?.is_some() {
         netns::enter(&start.layout)?;
     }
     Ok(block::on(&runtime()?, Box::pin(machine::check(&start, &args.peers))))
@@ -43,7 +43,8 @@ fn of_machine(args: &CheckArgs) -> Result<Vec<Finding>> {
 
 fn of_network(args: &CheckArgs) -> Result<Vec<Finding>> {
     let has_default = std::env::var_os("KUBECONFIG").is_some_and(|list| !list.is_empty())
-        || std::env::var_os("HOME").is_some_and(|home| Path::new(&home).join(".kube/config").exists());
+        || std::env::var_os("HOME")
+            .map_or(Ok(false), |home| util::fs::exists(Path::new(&home).join(".kube/config")))?;
     let kubeconfig = match &args.kubeconfig {
         Some(_) if !args.start.is_empty() => {
             anyhow::bail!("--kubeconfig cannot be combined with {}", args.start[0].display())

@@ -43,7 +43,7 @@ impl Start {
         let words = &words[usize::from(named.is_some())..];
         // A server takes the flags of all three.
         let stored = Stored::for_flags(&flags(&Schema::of(named.unwrap_or(Mode::Server)), words)?)?;
-        let mode = named.or(stored.record.command).unwrap_or_else(|| mode_without_record(&stored.layout));
+        let mode = named.or(stored.record.command).map_or_else(|| mode_without_record(&stored.layout), Ok)?;
         let schema = Schema::of(mode);
         let mut resolved = stored.resolve(&schema, &flags(&schema, words)?)?;
         start::forget_lost_address(&stored.record, &mut resolved);
@@ -109,8 +109,9 @@ impl Start {
 }
 
 /// Older versions did not record their command.
-fn mode_without_record(layout: &Layout) -> Mode {
-    if layout.servers().exists() && !layout.kubeconfig().exists() { Mode::Agent } else { Mode::Up }
+fn mode_without_record(layout: &Layout) -> Result<Mode> {
+    let is_agent = util::fs::exists(layout.servers())? && !util::fs::exists(layout.kubeconfig())?;
+    Ok(if is_agent { Mode::Agent } else { Mode::Up })
 }
 
 fn flags(schema: &Schema, words: &[OsString]) -> Result<Settings> {

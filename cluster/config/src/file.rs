@@ -41,17 +41,13 @@ fn paths(main: &Path) -> Result<Vec<PathBuf>> {
     if main == Path::new(NO_FILE) {
         return Ok(Vec::new());
     }
-    let dir = drop_in_dir(main);
-    let listed = match fs::read_dir(&dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        listed => listed.and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect()),
-    };
-    let mut paths: Vec<PathBuf> = listed.with_context(|| format!("cannot list {}", dir.display()))?;
+    let listed = util::fs::list(drop_in_dir(main))
+        .map_err(|error| std::io::Error::new(error.kind(), format!("cannot {error}")))?;
+    let mut paths: Vec<PathBuf> = listed.into_iter().map(|entry| entry.path).collect();
     paths.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         !name.starts_with('.') && (name.ends_with(".yaml") || name.ends_with(".yml"))
     });
-    paths.sort();
     // A dangling link counts as present, so that it is reported.
     let is_absent = fs::symlink_metadata(main).is_err_and(|error| error.kind() == ErrorKind::NotFound);
     if !is_absent || main != Path::new(DEFAULT) {
@@ -61,11 +57,15 @@ fn paths(main: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// The configuration files of the node in this data directory. They may contain a token.
-pub fn paths_in_use(layout: &Layout) -> Vec<PathBuf> {
-    let remembered = Record::read(layout).ok().and_then(|record| record.config_file());
-    let mut paths = paths(remembered.as_deref().unwrap_or(Path::new(DEFAULT))).unwrap_or_default();
-    paths.retain(|path| path.is_file());
-    paths
+pub fn paths_in_use(layout: &Layout) -> Result<Vec<PathBuf>> {
+    let remembered = Record::read(layout)?.config_file();
+    let mut files = Vec::new();
+    for path in paths(remembered.as_deref().unwrap_or(Path::new(DEFAULT)))? {
+        if util::fs::is_file(&path)? {
+            files.push(path);
+        }
+    }
+    Ok(files)
 }
 
 /// Reads a configuration file and its drop-ins.
@@ -99,7 +99,8 @@ pub fn warnings(files: &[File]) -> Vec<String> {
     let mut warnings: Vec<String> =
         exposed.map(|path| format!("every user can read the token in {path}; run `chmod 600 {path}`")).collect();
     let misnamed = Path::new(DEFAULT).with_extension("yml");
-    if misnamed.exists() && files.iter().all(|file| file.path != misnamed) {
+    // The result only decides a hint.
+    if util::fs::exists(&misnamed).unwrap_or(false) && files.iter().all(|file| file.path != misnamed) {
         warnings.push(format!("{} is not read; the configuration file is {DEFAULT}", misnamed.display()));
     }
     warnings

@@ -76,15 +76,15 @@ impl Stored {
     }
 
     /// Whether the directory holds a cluster's certificates, from a join or from its own first start.
-    pub fn has_joined(&self) -> bool {
-        self.layout.pki().join("ca.crt").exists()
+    pub fn has_joined(&self) -> Result<bool> {
+        Ok(util::fs::exists(self.layout.pki().join("ca.crt"))?)
     }
 
     /// Replaces `token-file` with the token in that file. The file may be gone once the machine has joined.
     pub fn read_token_file(&self, settings: &mut Settings) -> Result<()> {
         let Some(setting) = settings.remove(TOKEN_FILE) else { return Ok(()) };
         let Some(path) = setting.value().map(Path::new) else { return Ok(()) };
-        if self.has_joined() && !path.exists() {
+        if self.has_joined()? && !util::fs::exists(path)? {
             return Ok(());
         }
         let subject = format!("the token file {} ({})", path.display(), setting.source);

@@ -66,11 +66,14 @@ impl Record {
                 }
                 false => error,
             })?;
-        Ok(found.or_else(|| Self::read_old(layout)).unwrap_or_default())
+        if let Some(record) = found {
+            return Ok(record);
+        }
+        Ok(util::fs::read(layout.dir().join(OLD_FILE))?.and_then(|bytes| Self::from_old(&bytes)).unwrap_or_default())
     }
 
-    fn read_old(layout: &Layout) -> Option<Self> {
-        let old: OldRecord = state_file::read(&layout.dir().join(OLD_FILE)).ok()??;
+    fn from_old(bytes: &[u8]) -> Option<Self> {
+        let old: OldRecord = serde_json::from_slice(bytes).ok()?;
         let words: Vec<OsString> = old.flags.into_iter().map(OsString::from).collect();
         let flags = Schema::of(Mode::Up).flags(&words, &old.working_dir).ok()?;
         Some(Self { as_service: old.as_service, node_ip_was_local: true, ..Self::of_start(Mode::Up, &flags) })

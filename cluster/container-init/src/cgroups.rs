@@ -86,14 +86,14 @@ fn mount_own_group(Hierarchy { mount_point, controllers, .. }: &Hierarchy<'_>) -
 /// On cgroup v2, a group can have processes or pass controllers to its children, but not both.
 fn leave_root_group(root: &Path) -> Result<()> {
     // Only the machine's own root, which is exempt, lacks this file.
-    if !root.join("cgroup.type").exists() {
+    if !util::fs::exists(root.join("cgroup.type"))? {
         return Ok(());
     }
     let init = root.join(INIT_GROUP);
-    fs::create_dir_all(&init).with_context(|| format!("create {}", init.display()))?;
+    util::fs::create_dir_all(&init).with_context(|| format!("create {}", init.display()))?;
     // A `docker exec` may add a process at any time, until a controller is enabled. Later ones join PID 1's group.
     for _ in 0..MAX_ATTEMPTS {
-        for pid in fs::read_to_string(root.join("cgroup.procs")).unwrap_or_default().lines() {
+        for pid in util::fs::read_to_string(root.join("cgroup.procs"))?.unwrap_or_default().lines() {
             // The process may have exited. One that stays makes the next write fail.
             drop(fs::write(init.join("cgroup.procs"), pid));
         }

@@ -1,7 +1,7 @@
 //! Finds out whether this process is a container's main program, and what the container allows.
 
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
+use std::{fs, io};
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::{getpid, getppid};
@@ -14,17 +14,18 @@ const CAP_NET_ADMIN: u64 = 1 << 12;
 const CAP_SYS_ADMIN: u64 = 1 << 21;
 
 /// Whether a container ends when this process does: it is PID 1, or the command of a minimal init program.
-pub fn is_main_program() -> bool {
+pub fn is_main_program() -> io::Result<bool> {
     let pid = getpid().as_raw();
-    let is_command_of_init = || {
-        let is_minimal = || fs::read_to_string("/proc/1/comm").is_ok_and(|name| MINIMAL_INITS.contains(&name.trim()));
-        // An orphan, such as a detached node, is a child of PID 1 too, but not its first.
-        getppid().as_raw() == 1 && is_minimal() && children_of_init().min() == Some(pid)
-    };
-    (pid == 1 || is_command_of_init())
-        && fs::metadata("/proc/self/ns/pid").is_ok_and(|namespace| namespace.ino() != INITIAL_PID_NAMESPACE)
+    let is_minimal = |name: Vec<u8>| MINIMAL_INITS.contains(&String::from_utf8_lossy(&name).trim());
+    // An orphan, such as a detached node, is a child of PID 1 too, but not its first.
+    let is_first = pid == 1
+        || (getppid().as_raw() == 1
+            && util::fs::read("/proc/1/comm")?.is_some_and(is_minimal)
+            && children_of_init()?.into_iter().min() == Some(pid));
+    Ok(is_first
+        && util::fs::metadata("/proc/self/ns/pid")?.is_some_and(|namespace| namespace.ino() != INITIAL_PID_NAMESPACE)
         // After a bare `unshare --pid`, the mounts are still the machine's, and must not be changed.
-        && fs::read_link("/proc/self").is_ok_and(|own| own.to_str() == Some(&pid.to_string()))
+        && util::fs::optional(fs::read_link("/proc/self"))?.is_some_and(|own| own.to_str() == Some(&pid.to_string())))
 }
 
 /// Whether this process may create mounts and network links, and change kernel settings.
@@ -36,10 +37,9 @@ pub fn is_privileged() -> bool {
 }
 
 /// The children of PID 1, which include all orphans.
-pub(crate) fn children_of_init() -> impl Iterator<Item = i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    pids.filter(|pid| status(&pid.to_string(), "PPid:").as_deref() == Some("1"))
+pub(crate) fn children_of_init() -> io::Result<Vec<i32>> {
+    let pids = util::fs::list("/proc")?.into_iter().filter_map(|entry| entry.name.to_str()?.parse::<i32>().ok());
+    Ok(pids.filter(|pid| status(&pid.to_string(), "PPid:").as_deref() == Some("1")).collect())
 }
 
 fn status(process: &str, field: &str) -> Option<String> {

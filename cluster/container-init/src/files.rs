@@ -15,7 +15,7 @@ pub fn prepare(data_dir: &Path, memory_bytes: Option<i64>) -> Result<()> {
     // Engines make a container's mounts private, but Pods' `mountPropagation` needs shared ones.
     let none = None::<&str>;
     mount(none, "/", none, MsFlags::MS_SHARED | MsFlags::MS_REC, none).context("share the container's mounts")?;
-    if fs::read(MACHINE_ID).unwrap_or_default().is_empty() {
+    if util::fs::read(MACHINE_ID).is_ok_and(|id| id.is_none_or(|id| id.is_empty())) {
         // The ID is only reported, so a read-only root file system is no reason to fail.
         drop(fs::write(MACHINE_ID, format!("{}\n", uuid::Uuid::new_v4().simple())));
     }

@@ -25,7 +25,7 @@ pub fn fork_node(data_dir: &Path, timeout: Duration, stop_pods: &dyn Fn() -> Res
     process::set_name(c"cox-init");
     let (code, mut running) = match wait_for_node(node) {
         // If the directory is locked, the node failed because another container uses it.
-        Some(code) if !has_orphans() || Layout::at(data_dir).is_ok_and(|it| it.is_taken()) => process::exit(code),
+        Some(code) if !has_orphans() || may_be_locked(data_dir) => process::exit(code),
         Some(code) => (code, Vec::new()),
         None => {
             kill(node, STOP_PODS).context("signal the node")?;
@@ -82,5 +82,10 @@ fn wait_for_node(node: Pid) -> Option<i32> {
 
 /// Whether the node has left processes behind, such as Pods' shims.
 fn has_orphans() -> bool {
-    detect::children_of_init().any(|pid| pid != getpid().as_raw())
+    // If the processes cannot be listed, Pods may still run.
+    detect::children_of_init().map_or(true, |pids| pids.iter().any(|pid| *pid != getpid().as_raw()))
+}
+
+fn may_be_locked(data_dir: &Path) -> bool {
+    !Layout::at(data_dir).is_ok_and(|layout| matches!(layout.is_taken(), Ok(false)))
 }

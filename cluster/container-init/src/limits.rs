@@ -41,7 +41,7 @@ fn memory_bytes(group: &Path) -> Option<i64> {
 /// it, but refuses a higher one for a group below `root`.
 pub fn probe_quota(root: &Path) -> Option<i64> {
     let group = root.join("cox-probe");
-    fs::create_dir_all(&group).ok()?;
+    util::fs::create_dir_all(&group).ok()?;
     let set = |quota: i64| fs::write(group.join("cpu.cfs_quota_us"), quota.to_string()).is_ok();
     let accepts = |millis| set(millis * MICROS_PER_MILLI);
     let found = (!accepts(MAX_MILLIS) && accepts(MIN_MILLIS)).then(|| {

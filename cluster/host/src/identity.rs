@@ -1,7 +1,6 @@
 //! `identity.json` in the data directory: what makes this machine the same node when its host name, its address or the
 //! directory's path changes.
 
-use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -43,11 +42,12 @@ impl Identity {
             return Ok(identity);
         }
         // An agent of an earlier version is known to the cluster only by its client certificate, so that key is kept.
-        let machine_key = match read_pki(layout, "kubelet-client.key").filter(|key| MachineKey::from_pem(key).is_ok()) {
+        let machine_key = match read_pki(layout, "kubelet-client.key")?.filter(|key| MachineKey::from_pem(key).is_ok())
+        {
             Some(key) => key,
             None => MachineKey::generate().context("generate the machine key")?,
         };
-        let data_dir = path_in_sandboxes(layout).unwrap_or_else(|| layout.dir().to_owned());
+        let data_dir = path_in_sandboxes(layout)?.unwrap_or_else(|| layout.dir().to_owned());
         Ok(Self { node_name: node_name.to_owned(), machine_key, data_dir, address: None })
     }
 
@@ -72,8 +72,8 @@ impl Identity {
     }
 }
 
-fn read_pki(layout: &Layout, file: &str) -> Option<String> {
-    std::fs::read_to_string(layout.pki().join(file)).ok()
+fn read_pki(layout: &Layout, file: &str) -> Result<Option<String>> {
+    Ok(util::fs::read(layout.pki().join(file))?.and_then(|bytes| String::from_utf8(bytes).ok()))
 }
 
 /// Returns the name of the node that has run from this directory.
@@ -81,10 +81,11 @@ pub fn remembered_name(layout: &Layout) -> Result<Option<String>> {
     if let Some(identity) = Identity::load(layout)? {
         return Ok(Some(identity.node_name));
     }
-    let name_in = |file| Some(common_name(&read_pki(layout, file)?)?.strip_prefix("system:node:")?.to_owned());
+    let name_in = |pem: Option<String>| Some(common_name(&pem?)?.strip_prefix("system:node:")?.to_owned());
     // The serving certificate is newer if an agent became a server. But a server writes one before it has a Node.
-    let has_run_kubelet = layout.kubelet().join("secrets").exists();
-    Ok(name_in("kubelet-server.crt").filter(|_| has_run_kubelet).or_else(|| name_in("kubelet-client.crt")))
+    let has_run_kubelet = util::fs::exists(layout.kubelet().join("secrets"))?;
+    let (serving, client) = (read_pki(layout, "kubelet-server.crt")?, read_pki(layout, "kubelet-client.crt")?);
+    Ok(name_in(serving).filter(|_| has_run_kubelet).or_else(|| name_in(client)))
 }
 
 views::view! {
@@ -99,20 +100,22 @@ views::view! {
 }
 
 /// Returns the path that the directory had when its Pods were created, for a directory without a saved identity.
-pub fn path_in_sandboxes(layout: &Layout) -> Option<PathBuf> {
-    entries(&layout.runtime().join("sandboxes")).find_map(|sandbox| {
-        let state: Value = serde_json::from_slice(&fs::read(sandbox.join("state.json")).ok()?).ok()?;
+pub fn path_in_sandboxes(layout: &Layout) -> Result<Option<PathBuf>> {
+    let path_in = |bytes: Vec<u8>| {
+        let state: Value = serde_json::from_slice(&bytes).ok()?;
         let config = Sandbox::of(&state).config();
         let logs = Path::new(config.log_directory()?).parent()?;
         // The kubelet's configuration may put the logs anywhere, so check the path against the cgroup's name.
         let dir = logs.parent()?.parent()?;
         let cgroup = format!("cox-{}", layout.with_id_of(dir).cluster_id());
         config.json().to_string().contains(&cgroup).then(|| dir.to_owned())
-    })
-}
-
-pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
+    for sandbox in util::fs::list(layout.runtime().join("sandboxes"))? {
+        if let Some(path) = util::fs::read(sandbox.path.join("state.json"))?.and_then(path_in) {
+            return Ok(Some(path));
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
@@ -150,6 +153,16 @@ mod tests {
         let identity = Identity::load_or_new(&layout, "other").unwrap();
         assert_eq!(name().as_deref(), Some("saved"));
         assert_eq!(identity.key().unwrap().id(), MachineKey::from_pem(&key).unwrap().id());
+    }
+
+    #[test]
+    fn an_unreadable_certificate_or_key_gives_no_new_name_or_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::create(dir.path()).unwrap();
+        for file in ["kubelet-client.crt", "kubelet-client.key"] {
+            std::fs::create_dir(layout.pki().join(file)).unwrap();
+        }
+        assert!(remembered_name(&layout).is_err() && Identity::load_or_new(&layout, "node").is_err());
     }
 
     #[test]

@@ -20,20 +20,31 @@ pub fn default_address() -> Result<IpAddr> {
 }
 
 /// Connecting a datagram socket sends nothing; it only asks the routing table.
-pub fn routed_address(family: Family) -> Option<IpAddr> {
+pub fn routed_address(family: Family) -> Result<Option<IpAddr>> {
     let (any, remote): (IpAddr, IpAddr) = match family {
         Family::V4 => (Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::new(192, 0, 2, 1).into()),
         Family::V6 => (Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()),
     };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((remote, 9)).ok()?;
-    let address = socket.local_addr().ok()?.ip();
-    (!address.is_loopback() && !address.is_unspecified()).then_some(address)
+    let Some(socket) = probe_socket(any)? else { return Ok(None) };
+    let address = socket.connect((remote, 9)).and_then(|()| socket.local_addr()).ok().map(|local| local.ip());
+    Ok(address.filter(|address| !address.is_loopback() && !address.is_unspecified()))
+}
+
+/// A UDP socket on `any`, or `None` if the machine lacks that family. A lack of descriptors or memory is an error.
+fn probe_socket(any: IpAddr) -> Result<Option<UdpSocket>> {
+    use nix::libc::{EMFILE, ENFILE, ENOBUFS, ENOMEM};
+    match UdpSocket::bind((any, 0)) {
+        Err(error) if matches!(error.raw_os_error(), Some(EMFILE | ENFILE | ENOBUFS | ENOMEM)) => {
+            Err(error).context("open a socket to inspect the network")
+        }
+        bound => Ok(bound.ok()),
+    }
 }
 
 /// Whether `[::]` can be bound. It cannot on a kernel that was built or booted without IPv6.
 pub fn has_ipv6() -> bool {
-    UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok()
+    // If that is unknown, the caller's own use of IPv6 works or reports the error.
+    !matches!(probe_socket(Ipv6Addr::UNSPECIFIED.into()), Ok(None))
 }
 
 /// The addresses of each interface, by its name.
@@ -66,16 +77,24 @@ pub struct Uplink {
 /// The interface with the address `ip`. If that is the loopback interface or there is none, as behind NAT, it is the
 /// interface of the default address.
 pub fn uplink(ip: IpAddr) -> Option<Uplink> {
-    let all = interfaces().ok()?;
+    try_uplink(ip).ok().flatten()
+}
+
+/// As [`uplink`], but a failure to inspect the machine is an error.
+pub fn try_uplink(ip: IpAddr) -> Result<Option<Uplink>> {
+    let all = interfaces()?;
     let holder = |ip| all.iter().find(|(name, addresses)| *name != "lo" && addresses.contains(&ip));
-    let (name, _) = holder(ip).or_else(|| holder(default_address().ok()?))?;
-    Some(Uplink { name: name.clone(), mtu: mtu_of(name)? })
+    let found = match holder(ip) {
+        None => crate::node_address::find(None)?.and_then(|choice| holder(choice.address.addr())),
+        found => found,
+    };
+    let Some(((name, _), socket)) = found.zip(probe_socket(Ipv4Addr::UNSPECIFIED.into())?) else { return Ok(None) };
+    Ok(mtu_of(&socket, name).map(|mtu| Uplink { name: name.clone(), mtu }))
 }
 
 /// Asks the kernel, because /sys may show another network namespace.
-fn mtu_of(interface: &str) -> Option<u32> {
+fn mtu_of(socket: &UdpSocket, interface: &str) -> Option<u32> {
     use nix::libc;
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     let ifr_ifru = libc::__c_anonymous_ifr_ifru { ifru_mtu: 0 };
     let mut request = libc::ifreq { ifr_name: [0; libc::IFNAMSIZ], ifr_ifru };
     for (slot, byte) in request.ifr_name.iter_mut().zip(interface.bytes().take(libc::IFNAMSIZ - 1)) {

@@ -76,7 +76,7 @@ pub fn find(family: Option<Family>) -> Result<Option<Choice>> {
     let Some(family) = family else {
         return find(Some(Family::V4))?.map_or_else(|| find(Some(Family::V6)), |choice| Ok(Some(choice)));
     };
-    let (addresses, mut routed) = (addresses(family)?, netif::routed_address(family));
+    let (addresses, mut routed) = (addresses(family)?, netif::routed_address(family)?);
     // The kernel prefers a temporary IPv6 address as the source. The stable one of the same subnet stands in for it.
     if let Some(source) = routed.filter(|ip| ip.is_ipv6() && !addresses.iter().any(|it| it.address.addr() == *ip)) {
         routed = addresses.iter().find(|it| it.address.contains(&source)).map(|it| it.address.addr());
@@ -85,9 +85,9 @@ pub fn find(family: Option<Family>) -> Result<Option<Choice>> {
 }
 
 /// The first address of a link that a node can use.
-pub fn on_link(link: &str, family: Family) -> Option<IpAddr> {
-    let all = addresses(family).ok()?.into_iter().filter(|found| found.link == link);
-    all.map(|found| found.address.addr()).find(|ip| is_reachable(*ip))
+pub fn on_link(link: &str, family: Family) -> Result<Option<IpAddr>> {
+    let all = addresses(family)?.into_iter().filter(|found| found.link == link);
+    Ok(all.map(|found| found.address.addr()).find(|ip| is_reachable(*ip)))
 }
 
 /// Whether other machines may be able to reach the address: it is neither loopback nor link-local.
@@ -101,7 +101,8 @@ pub fn is_reachable(ip: IpAddr) -> bool {
 fn addresses(family: Family) -> Result<Vec<Address>> {
     if family == Family::V6 {
         // Unlike getifaddrs, this file has the flags. A kernel without IPv6 lacks it.
-        return Ok(stable_ipv6(&std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default()));
+        let table = util::fs::read("/proc/thread-self/net/if_inet6")?.unwrap_or_default();
+        return Ok(stable_ipv6(&String::from_utf8_lossy(&table)));
     }
     let entries = nix::ifaddrs::getifaddrs().context("list the machine's addresses")?;
     let addresses = entries.filter_map(|entry| {

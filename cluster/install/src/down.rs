@@ -34,7 +34,7 @@ pub fn run(args: &DownArgs) -> Result<()> {
         let (layout, timeout) = (layout.clone(), args.timeout);
         std::thread::spawn(move || docker_engine::lifecycle::stop(&layout, timeout))
     });
-    match layout.running() {
+    match layout.running()? {
         Some(pid) => {
             if args.pods {
                 end_pods(&layout, pid, args.timeout)?;
@@ -72,7 +72,7 @@ fn end_pods(layout: &Layout, pid: i32, patience: Duration) -> Result<()> {
     // A process that is just starting dies of it; its Pods are then ended by what their containers were made with.
     signal(pid, Signal::SIGUSR1)?;
     let asked = Instant::now();
-    while layout.is_taken() {
+    while layout.is_taken()? {
         if asked.elapsed() > patience {
             say(&format!("some Pods did not stop within {seconds} s; killing them"));
             break;
@@ -85,13 +85,13 @@ fn end_pods(layout: &Layout, pid: i32, patience: Duration) -> Result<()> {
 /// Tells the process to end and waits until it let go of the data directory.
 pub fn end(layout: &Layout, pid: i32) -> Result<()> {
     // It may have ended by itself, and its id may be another's by now.
-    if !layout.is_taken() {
+    if !layout.is_taken()? {
         return Ok(());
     }
     signal(pid, Signal::SIGTERM)?;
     let asked = Instant::now();
     let mut killed = false;
-    while layout.is_taken() {
+    while layout.is_taken()? {
         if asked.elapsed() > PATIENCE && !killed {
             say(&format!("process {pid} did not exit within {} s; killing it", PATIENCE.as_secs()));
             signal(pid, Signal::SIGKILL)?;

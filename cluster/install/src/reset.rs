@@ -68,9 +68,9 @@ pub fn run(args: &ResetArgs) -> Result<()> {
     require_root("reset")?;
     let layout = Layout::at(&args.dir.data_dir)?;
     let dir = layout.dir().display();
-    let volumes = describe_volumes(&layout);
+    let volumes = describe_volumes(&layout)?;
     if !args.yes {
-        let has_docker = docker_engine::state::Files::of(&layout).is_ours();
+        let has_docker = docker_engine::state::Files::of(&layout).is_ours()?;
         let docker = if has_docker { ", and all of Docker's containers, volumes and networks" } else { "" };
         let volumes = volumes.map(|list| format!("\nit would delete {list}\nhint: {KEEP_HINT}")).unwrap_or_default();
         bail!(
@@ -78,7 +78,7 @@ pub fn run(args: &ResetArgs) -> Result<()> {
              confirm"
         );
     }
-    if !layout.is_ours() {
+    if !layout.is_ours()? {
         say(&format!("there is no cluster in {dir}"));
         return Ok(());
     }
@@ -86,7 +86,7 @@ pub fn run(args: &ResetArgs) -> Result<()> {
         say(&format!("deleting {list}"));
     }
     netns::enter(&layout)?;
-    if let Some(pid) = layout.running() {
+    if let Some(pid) = layout.running()? {
         down::end(&layout, pid)?;
     }
     // The lock keeps another `up` from starting in the middle of this.
@@ -125,28 +125,34 @@ pub fn run(args: &ResetArgs) -> Result<()> {
 }
 
 /// Names the volumes that a reset deletes, if there are any.
-fn describe_volumes(layout: &Layout) -> Option<String> {
+fn describe_volumes(layout: &Layout) -> Result<Option<String>> {
     // Of a link to another disk, only the link is removed.
-    if !layout.is_ours() || layout.dir().join("storage").is_symlink() {
-        return None;
+    if !layout.is_ours()? || util::fs::symlink_metadata(layout.dir().join("storage"))?.is_some_and(|it| it.is_symlink())
+    {
+        return Ok(None);
     }
-    match backup::local_volumes::list(layout) {
+    Ok(match backup::local_volumes::list(layout) {
         Ok(volumes) if volumes.is_empty() => None,
         Ok(volumes) => {
             let lines: Vec<String> = volumes.iter().map(ToString::to_string).collect();
             Some(format!("the data of {}:\n  {}", backup::count(lines.len(), "volume"), lines.join("\n  ")))
         }
         Err(error) => Some(format!("all volumes, which cannot be listed: {error:#}")),
-    }
+    })
 }
 
 /// Removes the cluster's files and folders from its directory.
 pub fn remove_files(layout: &Layout) -> Result<()> {
+    use io::ErrorKind::{AlreadyExists, DirectoryNotEmpty, NotADirectory, NotFound, ResourceBusy};
     addons::remove_empty_folders(layout);
     for path in OURS.iter().map(|name| layout.dir().join(name)) {
         // The removal stops at mounts below a directory, but would empty one on the directory itself.
-        if fs::remove_dir(&path).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
-            bail!("cannot remove {}: something is mounted there\nhint: unmount it and try again", path.display());
+        match fs::remove_dir(&path).map_err(|error| (error.kind(), error)) {
+            Ok(()) | Err((NotFound | NotADirectory | DirectoryNotEmpty | AlreadyExists, _)) => {}
+            Err((ResourceBusy, _)) => {
+                bail!("cannot remove {}: something is mounted there\nhint: unmount it and try again", path.display())
+            }
+            Err((_, error)) => return Err(error).with_context(|| format!("remove {}", path.display())),
         }
         // Containers made some of these trees: they may be deeper than the standard library can go.
         kubelet_runtime::remove_tree(&path)?;

@@ -37,15 +37,15 @@ pub fn install(mut args: InstallArgs) -> Result<()> {
     args.flags.retain(|word| word != NO_START);
     let settings = settings::prepare(args.mode, &args.flags, starts)?;
     let layout = &settings.layout;
-    if starts && !is_booted() {
+    if starts && !is_booted()? {
         bail!(
             "cannot install the service: systemd is not running on this machine\n\
              hint: run `cox {} --detach` instead, or pass {NO_START} to prepare a machine image",
             args.mode.name()
         );
     }
-    let before = systemd::State::read();
-    if let Some(pid) = layout.running().filter(|_| starts && !before.is_active) {
+    let before = systemd::State::read()?;
+    if let Some(pid) = layout.running()?.filter(|_| starts && !before.is_active) {
         bail!(
             "cannot start the service: cox is already running in {} (process {pid})\n\
              hint: stop it with `cox down{}`, which leaves the containers running, and install again",
@@ -64,7 +64,7 @@ pub fn install(mut args: InstallArgs) -> Result<()> {
     if ["HTTPS_PROXY", "https_proxy"].iter().any(|name| std::env::var_os(name).is_some()) {
         start::warn("the service does not inherit HTTPS_PROXY; set it with `systemctl edit cox`");
     }
-    if !settings.given.is_empty() && Path::new(APPLIED_PATH).exists() {
+    if !settings.given.is_empty() && util::fs::exists(APPLIED_PATH)? {
         start::warn(&format!(
             "`cox cluster apply` manages this machine, and a value in its file overrides these settings: {}\n\
              hint: add them to cluster.yaml, so that it describes the cluster and new machines get them too",
@@ -120,7 +120,7 @@ pub(crate) fn restart() -> Result<()> {
 /// Returns the files and the service to their state before the installation, and says so in the error.
 fn roll_back(error: anyhow::Error, changes: &Changes, before: systemd::State) -> anyhow::Error {
     // Without this, systemd would keep restarting a service that fails. The unit may not exist yet.
-    if is_booted() && !before.is_active {
+    if is_booted().unwrap_or(true) && !before.is_active {
         drop(systemctl("stop"));
     }
     if !before.is_enabled {
@@ -150,9 +150,9 @@ fn next_steps(mode: Mode, layout: &Layout, started: bool) -> String {
 
 pub fn uninstall(args: &UninstallArgs) -> Result<()> {
     require_root("uninstall")?;
-    let mut owned = unit::installed_files();
+    let mut owned = unit::installed_files()?;
     let has_service = !owned.is_empty();
-    let has_settings = Path::new(SETTINGS_FILE).exists();
+    let has_settings = util::fs::exists(SETTINGS_FILE)?;
     if !has_service && !has_settings {
         return print(
             "`cox install` has installed nothing on this machine\n\
@@ -170,14 +170,14 @@ pub fn uninstall(args: &UninstallArgs) -> Result<()> {
         );
     }
     // The package may have been removed, and its unit with it.
-    if has_service && unit::exists() {
-        if is_booted() {
+    if has_service && unit::exists()? {
+        if is_booted()? {
             systemctl("stop")?;
         }
         systemctl("disable")?;
         say("stopped and disabled the service");
     }
-    if has_settings && layout.is_ours() {
+    if has_settings && layout.is_ours()? {
         remember_settings(&layout).context("cannot keep the installed settings for the cluster that stays")?;
     }
     let mut changes = Changes::default();
@@ -185,13 +185,13 @@ pub fn uninstall(args: &UninstallArgs) -> Result<()> {
     owned.into_iter().for_each(|path| changes.remove(path));
     changes.apply()?;
     systemd::reload()?;
-    print(&left_in_place(&layout))
+    print(&left_in_place(&layout)?)
 }
 
 /// Turns the installed settings into remembered ones, so that the cluster starts as before, also by hand.
 fn remember_settings(layout: &Layout) -> Result<()> {
     let mut record = Record::read(layout)?;
-    let schema = Schema::of(installed_mode().or(record.mode()).unwrap_or(Mode::Server));
+    let schema = Schema::of(installed_mode()?.or(record.mode()).unwrap_or(Mode::Server));
     let installed = file::settings(&schema, &[file::read(Path::new(SETTINGS_FILE))?], &mut Vec::new())?;
     let kept =
         installed.into_iter().filter(|(name, setting)| schema::is_remembered(name) && !setting.values.is_empty());
@@ -200,20 +200,26 @@ fn remember_settings(layout: &Layout) -> Result<()> {
     record.write(layout)
 }
 
-fn left_in_place(layout: &Layout) -> String {
+fn left_in_place(layout: &Layout) -> Result<String> {
     let mut lines = vec!["\nLeft in place:".to_owned()];
-    if layout.is_ours() {
+    if layout.is_ours()? {
         let (dir, place) = (layout.dir().display(), place(layout));
         lines.push(format!("the cluster in {dir}, with its settings and volumes; its containers keep running"));
         lines.push(format!("  `cox down --pods{place}` stops them"));
         lines.push(format!("  `cox reset --yes{place}` deletes the cluster and its volumes from this machine"));
     }
-    if docker_engine::state::Files::of(layout).is_ours() {
+    if docker_engine::state::Files::of(layout).is_ours()? {
         lines.push("the Docker engine, with its containers and volumes; the same commands stop and delete them".into());
     }
-    lines.extend(file::paths_in_use(layout).iter().map(|path| format!("your configuration file {}", path.display())));
+    // This is only a reminder, and a damaged record must not fail a finished uninstallation.
+    lines.extend(
+        file::paths_in_use(layout)
+            .unwrap_or_default()
+            .iter()
+            .map(|path| format!("your configuration file {}", path.display())),
+    );
     lines.extend(std::env::current_exe().map(|path| format!("the program {}", path.display())));
-    lines.join("\n  ")
+    Ok(lines.join("\n  "))
 }
 
 #[derive(Args, Clone, Debug)]

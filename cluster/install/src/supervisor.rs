@@ -28,7 +28,7 @@ pub enum Supervisor {
 impl Supervisor {
     /// The installed service counts only if it uses this data directory.
     pub fn of_server(layout: &Layout) -> Result<Self> {
-        if systemd::is_booted() && service::installed_mode() == Some(Mode::Server) {
+        if systemd::is_booted()? && service::installed_mode()? == Some(Mode::Server) {
             let dir = data_dir::in_files(&file::read_all(Path::new(file::DEFAULT))?);
             if Layout::at(&dir.unwrap_or_else(|| DEFAULT_DIR.into()))?.dir() == layout.dir() {
                 return Ok(Self::Installed);
@@ -42,7 +42,7 @@ impl Supervisor {
         if self == Self::Installed {
             systemd::systemctl("stop")?;
         }
-        layout.running().map_or(Ok(()), |pid| down::end(layout, pid))
+        layout.running()?.map_or(Ok(()), |pid| down::end(layout, pid))
     }
 
     /// Starts the server with its stored settings. Call it last: `cox server --detach` may replace this process.

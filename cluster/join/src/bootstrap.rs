@@ -48,14 +48,14 @@ impl Identity {
     /// Sees to it that the kubeconfig can be used, and that the kubelet knows the API server as a client.
     pub async fn establish(&self) -> Result<()> {
         if let Some(bootstrap) = &self.bootstrap
-            && (!self.kubeconfig.exists() || self.rotated()?.is_some_and(|(file, _)| !file.exists()))
+            && !self.has_certificate()?
         {
             self.bootstrap(bootstrap).await.context("bootstrap the kubelet's certificate")?;
         }
         let known = self.layout.pki().join("ca.crt");
         let (cluster, _) = current(&self.kubeconfig)?;
         let authority = match (cluster.certificate_authority_data, cluster.certificate_authority) {
-            _ if known.exists() => return Ok(()),
+            _ if util::fs::exists(&known)? => return Ok(()),
             (Some(data), _) => {
                 base64::engine::general_purpose::STANDARD.decode(data).context("decode the CA in the kubeconfig")?
             }
@@ -65,8 +65,15 @@ impl Identity {
         write_private(&known, &authority)
     }
 
+    fn has_certificate(&self) -> Result<bool> {
+        if !util::fs::exists(&self.kubeconfig)? {
+            return Ok(false);
+        }
+        Ok(self.rotated()?.map_or(Ok(true), |(file, _)| util::fs::exists(file))?)
+    }
+
     async fn bootstrap(&self, bootstrap: &Path) -> Result<()> {
-        std::fs::create_dir_all(&self.cert_dir).with_context(|| format!("create {}", self.cert_dir.display()))?;
+        util::fs::create_dir_all(&self.cert_dir).with_context(|| format!("create {}", self.cert_dir.display()))?;
         let file =
             std::path::absolute(self.cert_dir.join("kubelet-client-current.pem")).context("resolve --cert-dir")?;
         self.request(bootstrap, &file).await?;
@@ -82,7 +89,7 @@ impl Identity {
     async fn request(&self, asker: &Path, file: &Path) -> Result<()> {
         let client = client::from_kubeconfig(asker).await?;
         // After the certificate has expired, its key still proves that the node name is this machine's.
-        let previous = file.exists().then(|| read_pair(file));
+        let previous = read_pair(file)?;
         let key = previous.as_ref().and_then(|pair| MachineKey::from_pem(&pair.key).ok());
         let by = Applicant { key, previous: previous.map(|pair| pair.certificate), address: self.machine.ip };
         let Pair { certificate, key } = credentials::request_client(&client, &self.machine, &by, SIGNING_LIMIT).await?;
@@ -95,7 +102,7 @@ impl Identity {
         let Some(file) = user.client_certificate.filter(|file| user.client_key.as_ref() == Some(file)) else {
             return Ok(None);
         };
-        let pair = read_pair(file.as_ref());
+        let pair = read_pair(file.as_ref())?.unwrap_or(Pair { certificate: String::new(), key: String::new() });
         Ok(Some((file.into(), pki::standing(&pair, &[], Timestamp::now()))))
     }
 
@@ -113,7 +120,7 @@ impl Identity {
             Some((_, Standing::Until(due))) => return Ok(Some(due)),
             Some((file, _)) => match (self.request(&self.kubeconfig, &file).await, &self.bootstrap) {
                 // Its time may be over.
-                (Err(_), Some(bootstrap)) if bootstrap.exists() => self.request(bootstrap, &file).await?,
+                (Err(_), Some(bootstrap)) if util::fs::exists(bootstrap)? => self.request(bootstrap, &file).await?,
                 (asked, _) => asked?,
             },
         }
@@ -124,7 +131,7 @@ impl Identity {
         if !self.machine.kubelet.wants_serving_certificate() {
             return Ok(None);
         }
-        if let Standing::Until(due) = credentials::serving_standing(&self.layout, &self.machine, Timestamp::now()) {
+        if let Standing::Until(due) = credentials::serving_standing(&self.layout, &self.machine, Timestamp::now())? {
             return Ok(Some(due));
         }
         let client = client::from_kubeconfig(&self.kubeconfig).await?;
@@ -136,10 +143,10 @@ impl Identity {
 }
 
 /// Reads a file with a certificate and then its key. What is missing is empty.
-fn read_pair(file: &Path) -> Pair {
-    let text = std::fs::read_to_string(file).unwrap_or_default();
+fn read_pair(file: &Path) -> Result<Option<Pair>> {
+    let Some(text) = credentials::read_pem(file)? else { return Ok(None) };
     let (certificate, key) = text.split_at(text.rfind("-----BEGIN ").unwrap_or(0));
-    Pair { certificate: certificate.to_owned(), key: key.to_owned() }
+    Ok(Some(Pair { certificate: certificate.to_owned(), key: key.to_owned() }))
 }
 
 /// Calls `renew` again when it says, or soon after a failure.

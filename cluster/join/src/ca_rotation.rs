@@ -70,11 +70,12 @@ impl<'a> Follower<'a> {
         }
         let Some(state) = self.directory.state()? else { return Ok(None) };
         let is_changed = self.loaded.as_ref() != Some(&state);
-        if is_changed && !self.layout.is_agent() {
+        let is_agent = self.layout.is_agent()?;
+        if is_changed && !is_agent {
             // A start that cannot write its new certificates fails, so a server with a full disk must keep running.
             Certificates::new(self.layout, self.machine, self.machine.api_url()).ensure(jiff::Timestamp::now())?;
         }
-        let is_reissued = self.layout.is_agent() && state.phase >= Phase::Issue && self.reissue(&state).await?;
+        let is_reissued = is_agent && state.phase >= Phase::Issue && self.reissue(&state).await?;
         Ok((is_reissued || is_changed).then_some(state.phase))
     }
 
@@ -100,7 +101,7 @@ impl<'a> Follower<'a> {
     async fn report(&self, node: &Node, error: Option<&str>) -> Result<()> {
         let finished = self.loaded.as_ref().filter(|_| error.is_none());
         let report = serde_json::to_string(&Report {
-            server: !self.layout.is_agent(),
+            server: !self.layout.is_agent()?,
             rotation: finished.map(|state| state.rotation.id.clone()),
             phase: finished.map(|state| state.phase),
             error: error.map(str::to_owned),

@@ -66,9 +66,14 @@ fn serving_profile(machine: &Machine) -> Profile {
     Profile { names: machine.kubelet_names(), server: true, client: false, ..client_profile(machine) }
 }
 
-fn stored_pair(layout: &Layout, name: &str) -> Option<Pair> {
-    let read = |suffix: &str| std::fs::read_to_string(layout.pki().join(format!("{name}.{suffix}"))).ok();
-    Some(Pair { certificate: read("crt")?, key: read("key")? })
+fn stored_pair(layout: &Layout, name: &str) -> Result<Option<Pair>> {
+    let read = |suffix: &str| read_pem(&layout.pki().join(format!("{name}.{suffix}")));
+    Ok(read("crt")?.zip(read("key")?).map(|(certificate, key)| Pair { certificate, key }))
+}
+
+/// The text of a certificate or key, or `None` if it is absent. Damaged content is left for its parser to reject.
+pub(crate) fn read_pem(path: &std::path::Path) -> Result<Option<String>> {
+    Ok(util::fs::read(path)?.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
 /// The file that holds the node's client certificate.
@@ -78,10 +83,10 @@ pub fn client_certificate_file(layout: &Layout) -> std::path::PathBuf {
 
 /// Reads what an earlier join left, if it is all there. Fails if a token is given that is for another cluster.
 pub fn stored(layout: &Layout, token: Option<&JoinToken>) -> Result<Option<Membership>> {
-    let Ok(ca_pem) = std::fs::read_to_string(layout.pki().join("ca.crt")) else { return Ok(None) };
-    let client = stored_pair(layout, CLIENT);
+    let Some(ca_pem) = read_pem(&layout.pki().join("ca.crt"))? else { return Ok(None) };
+    let client = stored_pair(layout, CLIENT)?;
     // A server has no client certificate. A join would overwrite its CA's certificate, and its cluster would be lost.
-    if client.is_none() && !layout.pki().join("ca.key").exists() {
+    if client.is_none() && !util::fs::exists(layout.pki().join("ca.key"))? {
         return Ok(None);
     }
     let ca = CertificateDer::from_pem_slice(ca_pem.as_bytes()).context("read the stored CA")?;
@@ -107,18 +112,23 @@ pub fn other_cluster(layout: &Layout) -> anyhow::Error {
 }
 
 /// How the node's two certificates stand: as client, as server.
-pub fn standings(layout: &Layout, membership: &Membership, machine: &Machine, now: Timestamp) -> (Standing, Standing) {
-    (pki::standing(&membership.client, &[], now), serving_standing(layout, machine, now))
+pub fn standings(
+    layout: &Layout,
+    membership: &Membership,
+    machine: &Machine,
+    now: Timestamp,
+) -> Result<(Standing, Standing)> {
+    Ok((pki::standing(&membership.client, &[], now), serving_standing(layout, machine, now)?))
 }
 
 /// Whether the node's serving certificate dates from before the clock was set back.
-pub fn is_serving_not_yet_valid(layout: &Layout, now: Timestamp) -> bool {
-    stored_pair(layout, SERVING).is_some_and(|pair| pki::is_not_yet_valid(&pair, now))
+pub fn is_serving_not_yet_valid(layout: &Layout, now: Timestamp) -> Result<bool> {
+    Ok(stored_pair(layout, SERVING)?.is_some_and(|pair| pki::is_not_yet_valid(&pair, now)))
 }
 
-pub fn serving_standing(layout: &Layout, machine: &Machine, now: Timestamp) -> Standing {
-    let pair = stored_pair(layout, SERVING);
-    pair.map_or(Standing::Useless, |pair| pki::standing(&pair, &serving_profile(machine).names, now))
+pub fn serving_standing(layout: &Layout, machine: &Machine, now: Timestamp) -> Result<Standing> {
+    let pair = stored_pair(layout, SERVING)?;
+    Ok(pair.map_or(Standing::Useless, |pair| pki::standing(&pair, &serving_profile(machine).names, now)))
 }
 
 /// How a node shows its certificate, to whichever server it asks.
@@ -257,7 +267,7 @@ pub async fn apply(layout: &Layout, client: &Client, machine: &Machine) -> Resul
     let identity = Identity::load_or_new(layout, &machine.name)?;
     let key = identity.key()?;
     let id = key.id();
-    let previous = stored_pair(layout, CLIENT).map(|pair| pair.certificate);
+    let previous = stored_pair(layout, CLIENT)?.map(|pair| pair.certificate);
     let applicant = Applicant { key: Some(key), previous, address: machine.ip };
     let pair = request_client(client, machine, &applicant, SIGNING_LIMIT).await?;
     // The controllers of an earlier version approve every name.
@@ -283,5 +293,14 @@ mod tests {
         let error = stored(&layout, Some(&token)).err().unwrap().to_string();
         assert!(error.contains("belongs to a different cluster than the token"), "{error}");
         assert!(stored(&layout, None).unwrap().is_none());
+    }
+
+    #[test]
+    fn unreadable_credentials_permit_neither_a_join_nor_a_new_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::create(dir.path()).unwrap();
+        let ca = layout.pki().join("ca.crt");
+        std::os::unix::fs::symlink(&ca, &ca).unwrap();
+        assert!(stored(&layout, None).is_err() && crate::enlist::may_begin(&layout).is_err());
     }
 }

@@ -43,9 +43,9 @@ impl Datastore {
     pub async fn external(mut etcd: ExternalEtcd, layout: &Layout, machine: &Machine) -> Result<Self> {
         let kv = startup::external_etcd::connect(&etcd).await?;
         let stored = Stored::read(&*kv).await?;
-        let has = |name: &str| layout.pki().join(name).exists();
+        let has = |name: &str| util::fs::exists(layout.pki().join(name));
         // An operator may provide the CA of a new cluster. An agent has the CA's certificate without its key.
-        let is_new = !has("encryption.key") && (!has("ca.crt") || has("ca.key"));
+        let is_new = !has("encryption.key")? && (!has("ca.crt")? || has("ca.key")?);
         if matches!(stored, Stored::Empty) && (etcd.creating || is_new && ExternalEtcd::saved(layout)?.is_none()) {
             etcd.creating = true;
             etcd.save(layout)?;
@@ -165,8 +165,10 @@ impl Refusal {
 }
 
 fn own_ca(layout: &Layout) -> Result<Option<String>> {
-    if !KEYS.iter().all(|name| layout.pki().join(name).exists()) {
-        return Ok(None);
+    for name in KEYS {
+        if !util::fs::exists(layout.pki().join(name))? {
+            return Ok(None);
+        }
     }
     let path = layout.pki().join("ca.crt");
     let pem = util::text::read(&path).with_context(|| format!("read {}", path.display()))?;

@@ -36,10 +36,10 @@ pub async fn admitted(
 ) -> Result<()> {
     let token = match token {
         Some(token) => JoinToken::parse(token)?,
-        None if server_keys::are_there(layout) => return Ok(()),
+        None if server_keys::are_there(layout)? => return Ok(()),
         None => return Err(credentials::token_needed(server, "cox token create --server")),
     };
-    if server_keys::are_there(layout) {
+    if server_keys::are_there(layout)? {
         let ca = std::fs::read_to_string(layout.pki().join("ca.crt")).context("read the cluster's CA")?;
         return same_cluster(layout, &ca, &token);
     }
@@ -57,7 +57,7 @@ pub async fn admitted(
         );
     };
     let ca_pem = credentials::server_ca(server, &token).await?;
-    if let Ok(known) = std::fs::read_to_string(layout.pki().join("ca.crt")) {
+    if let Some(known) = credentials::read_pem(&layout.pki().join("ca.crt"))? {
         // A node that becomes a server; or a cluster of its own, which must not be lost.
         same_cluster(layout, &known, &token)?;
     }
@@ -92,8 +92,8 @@ pub fn failed(layout: &Layout, machine: &Machine, server: &str, error: anyhow::E
 /// Whoever has a cluster's certificates but no store must not begin another cluster by them: nodes that reach it would
 /// take it for theirs, and end their Pods.
 pub fn may_begin(layout: &Layout) -> Result<()> {
-    let has = |name: &str| layout.pki().join(name).exists();
-    if !server_keys::are_there(layout) && (!has("ca.crt") || has("ca.key")) {
+    let has = |name: &str| util::fs::exists(layout.pki().join(name));
+    if !server_keys::are_there(layout)? && (!has("ca.crt")? || has("ca.key")?) {
         return Ok(());
     }
     let dir = layout.dir().display();

@@ -15,7 +15,8 @@ use crate::enlist::addresses;
 
 /// The server that was named, and those that were known when the node last ran.
 pub fn recall(layout: &Layout, server: &str) -> Result<Servers> {
-    let written = std::fs::read_to_string(layout.servers()).unwrap_or_default();
+    let written = util::fs::read(layout.servers())?.unwrap_or_default();
+    let written = String::from_utf8_lossy(&written);
     let known = written.lines().filter_map(|line| line.parse::<Authority>().ok());
     Ok(Servers::with_named(known, authority(server)?))
 }
@@ -29,10 +30,12 @@ pub async fn follow(layout: Layout, servers: Servers, client: Client, stop: Canc
     let only = watch::Config::default().fields("metadata.name=kubernetes");
     let all: Api<EndpointSlice> = Api::namespaced(client, "default");
     slices.watch_keeping(all, only, stop.clone(), |slice| addresses(&slice));
+    let mut is_first = true;
     while stop.run_until_cancelled(changed.notified()).await.is_some() {
         let told = slices.list().iter().flat_map(|slice| slice.to_vec()).collect::<Vec<_>>();
         let told: Vec<Authority> = told.iter().filter_map(|at| at.to_string().parse().ok()).collect();
-        if servers.set(told.iter().cloned()) {
+        // The first list is always written, because the run before this one may have failed to.
+        if servers.set(told.iter().cloned()) | (!told.is_empty() && std::mem::take(&mut is_first)) {
             let text: String = told.iter().map(|server| format!("{server}\n")).collect();
             write_or_keep(&layout.servers(), text.as_bytes()).context("save the list of servers")?;
         }

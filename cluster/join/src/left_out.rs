@@ -21,7 +21,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 fn own_ca(layout: &Layout) -> Result<Option<String>> {
     let directory = Directory::new(layout.pki());
     let cas = directory.read(names::CA)?;
-    if !layout.is_agent() {
+    if !layout.is_agent()? {
         return Ok(bundle::hashes(&cas).into_iter().next());
     }
     Ok(bundle::issuer(&directory.read("kubelet-client.crt")?, &cas).or(directory.former()?.pop()))
@@ -37,7 +37,7 @@ pub async fn advice(layout: &Layout, urls: &[String]) -> Option<String> {
         Ok(Ok(chain)) => !chain.iter().any(|der| public_key_hash(der).is_ok_and(|hash| known.contains(&hash))),
         _ => false,
     })?;
-    let (create, start) = if layout.is_agent() { ("", "agent --server") } else { (" --server", "server --join") };
+    let (create, start) = if layout.is_agent().ok()? { ("", "agent --server") } else { (" --server", "server --join") };
     Some(format!(
         "{url} has a different CA than this machine. If this machine was left out of a CA rotation, run `cox token \
          create{create}` on a server, stop cox here, and run `cox {start} {url} --token TOKEN{}`, which keeps this \
@@ -63,7 +63,7 @@ pub async fn discard_credentials(layout: &Layout, server: &str, token: &JoinToke
         _ => return Ok(()),
     };
     progress.reached("the cluster has replaced its CA; joining again with the token");
-    if !layout.is_agent() {
+    if !layout.is_agent()? {
         let hint = "hint: create one with `cox token create --server`";
         anyhow::ensure!(token.key.is_some(), "cannot join {server}: this machine needs a server token\n{hint}");
         if let Some(aside) = store::set_aside(&layout.store())? {

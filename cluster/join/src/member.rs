@@ -132,7 +132,8 @@ impl Member {
         let server = PeerServer::with_addresses(store.clone(), membership.addresses.clone());
         let revocations = Arc::clone(&server.revocations);
         // A damaged copy must not refuse the peers, because reading the store's list takes a quorum.
-        let saved = List::read(&layout.dir().join(revocation::FILE)).unwrap_or_default();
+        let saved = util::fs::read(layout.dir().join(revocation::FILE))?;
+        let saved: List = saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         revocations.set(Arc::new(Snapshot::new(saved)));
         let speaking = tokio::spawn(server.serve(listener, Some(tls), silent.clone()));
         Ok(Self { store, membership, reach, revocations, speaking, silent })

@@ -51,13 +51,13 @@ pub async fn for_agent(
         check_joining(&network, machine, server, progress).await?;
         network_plugin::save(layout, has_plugin)?;
         // A server's directory has the settings already.
-        if !layout.pki().join("ca.key").exists() {
+        if !util::fs::exists(layout.pki().join("ca.key"))? {
             network.save(layout)?;
         }
         return Ok(network);
     };
     let network = match ClusterNetwork::saved(layout)? {
-        Some(saved) if !is_first || layout.pki().join("ca.key").exists() => saved,
+        Some(saved) if !is_first || util::fs::exists(layout.pki().join("ca.key"))? => saved,
         // The cluster may have gained IPv6 since the last start.
         Some(saved) => {
             let client = credentials::client_of(servers, &membership, machine).await?;
@@ -121,7 +121,7 @@ pub async fn for_server(
     reachable::wait(layout, server, progress).await?;
     let Published { network, external_etcd, .. } = match ask(server, &token).await {
         // An interrupted join goes on with the keys, even if the token has expired since.
-        Err(_) if server_keys::are_there(layout) => return Ok(None),
+        Err(_) if server_keys::are_there(layout)? => return Ok(None),
         asked => asked?,
     };
     match (external_etcd, etcd.is_some()) {

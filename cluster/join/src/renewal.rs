@@ -73,13 +73,13 @@ impl Member<'_> {
         if pki::is_not_yet_valid(&membership.client, Timestamp::now()) && self.is_rejected(membership).await? {
             return self.join().await.map(Cared::Renewed);
         }
-        if credentials::is_serving_not_yet_valid(self.layout, Timestamp::now()) {
+        if credentials::is_serving_not_yet_valid(self.layout, Timestamp::now())? {
             let client = credentials::client_of(self.servers, membership, self.machine).await?;
             credentials::renew_serving(self.layout, &client, self.machine, credentials::SIGNING_LIMIT).await?;
         }
         loop {
             let now = Timestamp::now();
-            let (client, serving) = credentials::standings(self.layout, membership, self.machine, now);
+            let (client, serving) = credentials::standings(self.layout, membership, self.machine, now)?;
             match step(client, serving) {
                 Step::WaitUntil(at) => return Ok(Cared::Good(at)),
                 Step::JoinAnew => {
@@ -118,12 +118,12 @@ impl Member<'_> {
                 }
                 Err(error) => {
                     tracing::error!(error = client::error::message(&*error), "failed to renew the node's certificates");
-                    let (client, serving) =
-                        credentials::standings(self.layout, membership, self.machine, Timestamp::now());
+                    let client = pki::standing(&membership.client, &[], Timestamp::now());
+                    let serving = credentials::serving_standing(self.layout, self.machine, Timestamp::now());
                     let is_client_valid = matches!(client, Standing::Until(_));
                     certificates::renewal_failed(if is_client_valid { Role::Server } else { Role::Client });
                     // The node works meanwhile if the client certificate is merely due.
-                    if client == Standing::Due && serving != Standing::Useless {
+                    if client == Standing::Due && serving.is_ok_and(|serving| serving != Standing::Useless) {
                         good();
                     }
                     Timestamp::now() + RETRY

@@ -56,7 +56,7 @@ pub async fn provisional(layout: &Layout, machine: &mut Machine, flags: &Network
         // A store that was just restored has no log yet, and may be of another cluster than the copy.
         Some(saved) if store::is_there(&layout.store())? => ranges::extend(&flags.ranges, &saved, &[])?,
         Some(saved) => saved,
-        None if has_store || layout.pki().join("ca.crt").exists() => ClusterNetwork::default(),
+        None if has_store || util::fs::exists(layout.pki().join("ca.crt"))? => ClusterNetwork::default(),
         // A new cluster: wrong flags must not leave a store behind.
         None => ranges::choose(&flags.ranges, &host_networks(machine.ip).await?)?.network,
     };
@@ -110,7 +110,7 @@ pub async fn resolve(
                     ranges::check_same_port(flags.listen.https_port, &network)?;
                 }
                 // A machine that is joining was warned before it was admitted.
-                let has_run = layout.kubeconfig().exists();
+                let has_run = util::fs::exists(layout.kubeconfig())?;
                 let collisions = if has_run { ranges::collisions_on_node(&network, &host) } else { Vec::new() };
                 (network, collisions.into_iter().map(|collision| format!("warning: {collision}")).collect())
             }

@@ -61,7 +61,7 @@ impl Certificates {
         authorities.complete(&mut pki)?;
         let admin = pki.kubeconfig_for(&self.server, &Pki::admin(), self.lifetime, now);
         write_or_keep(&self.layout.kubeconfig(), admin.context("create the admin kubeconfig")?.as_bytes())?;
-        let (peer, later) = match peer::is_server(&self.layout) {
+        let (peer, later) = match peer::is_server(&self.layout)? {
             true => peer::identity(&self.layout, &self.machine, self.lifetime, now)
                 .map(|(pair, late)| (Some(pair), late))
                 .context("create the store's certificate")?,

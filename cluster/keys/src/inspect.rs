@@ -15,14 +15,13 @@ pub use trust::certificate::Certificate;
 
 /// The certificates that this machine uses from `pki/`, by their path below the data directory.
 pub fn stored(layout: &Layout) -> Result<Vec<(String, Result<Certificate>)>> {
-    let failed = || format!("list {}", layout.pki().display());
+    // Without the directory, an empty list would read as "no certificate has a problem".
+    std::fs::metadata(layout.pki()).with_context(|| format!("list {}", layout.pki().display()))?;
     let mut all = Vec::new();
-    for file in std::fs::read_dir(layout.pki()).with_context(failed)? {
-        let file = file.with_context(failed)?;
-        if file.path().extension().is_some_and(|extension| extension == "crt") {
-            let certificate =
-                std::fs::read(file.path()).map_err(Into::into).and_then(|pem| Certificate::from_pem(&pem));
-            all.push((format!("pki/{}", file.file_name().display()), certificate));
+    for file in util::fs::list(layout.pki())? {
+        if file.path.extension().is_some_and(|extension| extension == "crt") {
+            let certificate = std::fs::read(&file.path).map_err(Into::into).and_then(|pem| Certificate::from_pem(&pem));
+            all.push((format!("pki/{}", file.name.display()), certificate));
         }
     }
     // An agent that became a server no longer uses or renews this one, so it would raise a false alarm.

@@ -12,8 +12,8 @@ pub const AUTHORITY: &str = "store-ca";
 pub const OWN: &str = "store-peer";
 
 /// Whether this is a server's directory.
-pub fn is_server(layout: &Layout) -> bool {
-    layout.pki().join(format!("{AUTHORITY}.key")).exists()
+pub fn is_server(layout: &Layout) -> std::io::Result<bool> {
+    util::fs::exists(layout.pki().join(format!("{AUTHORITY}.key")))
 }
 
 /// The store's certificate among its peers, made or renewed when that is due.

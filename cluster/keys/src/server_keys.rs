@@ -39,13 +39,13 @@ const ROLES: &str = "apis/rbac.authorization.k8s.io/v1";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 /// Whether a server's directory has them all.
-pub fn are_there(layout: &Layout) -> bool {
-    SHARED.iter().all(|name| layout.pki().join(name).exists())
+pub fn are_there(layout: &Layout) -> std::io::Result<bool> {
+    SHARED.iter().try_fold(true, |all, name| Ok(all && util::fs::exists(layout.pki().join(name))?))
 }
 
 /// Removes them from a machine that was refused as a server. An agent keeps the CA's certificate.
 pub fn discard(layout: &Layout) -> Result<()> {
-    let is_agent = layout.pki().join("kubelet-client.crt").exists();
+    let is_agent = util::fs::exists(layout.pki().join("kubelet-client.crt"))?;
     let names = SHARED.into_iter().chain(["store-peer.crt", "store-peer.key"]);
     for name in names.filter(|name| !(is_agent && *name == "ca.crt")) {
         kubelet_runtime::remove_tree(&layout.pki().join(name))?;
@@ -74,8 +74,10 @@ pub async fn offer(layout: &Layout, client: Client, owner: &Secret, token_id: &s
         let content = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
         Ok::<_, anyhow::Error>((name.to_owned(), content))
     };
-    let optional = OPTIONAL.into_iter().filter(|name| layout.pki().join(name).exists());
-    let all: BTreeMap<String, String> = SHARED.into_iter().chain(optional).map(read).collect::<Result<_>>()?;
+    let mut all: BTreeMap<String, String> = SHARED.into_iter().map(read).collect::<Result<_>>()?;
+    for name in OPTIONAL {
+        all.extend(util::fs::read_to_string(layout.pki().join(name))?.map(|content| (name.to_owned(), content)));
+    }
     if Directory::new(layout.pki()).is_rotating()? {
         bail!(
             "cannot create a server token during a CA rotation\nhint: finish it with `cox certificates rotate-ca \

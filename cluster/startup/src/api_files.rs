@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::{Result, anyhow};
 use config::record::Record;
 use datadir::layout::Layout;
 use views::List;
@@ -30,6 +31,12 @@ views::view! {
         plugins: List<'a, Plugin<'a>>,
         kubeconfig: Option<&'a str> = "kubeConfigFile",
         static_manifests: Option<&'a str> = "staticManifestsDir",
+        clusters: List<'a, Named<'a>>,
+        users: List<'a, Named<'a>>,
+    }
+
+    struct Named<'a> {
+        name: Option<&'a str>,
     }
 
     struct Authorizer<'a> {
@@ -47,20 +54,27 @@ views::view! {
 }
 
 /// The files of the last start's settings, and the kubeconfigs, certificates, keys and manifests that those name.
-pub fn paths_in_use(layout: &Layout) -> Vec<PathBuf> {
-    let settings = Record::read(layout).map(|record| record.last_start).unwrap_or_default();
-    let named = SETTINGS.into_iter().filter_map(|name| settings.get(name)).flat_map(|setting| &setting.values);
+pub fn paths_in_use(layout: &Layout) -> Result<Vec<PathBuf>> {
+    let settings = Record::read(layout)?.last_start;
+    let mut named = SETTINGS.into_iter().filter_map(|name| settings.get(name)).flat_map(|setting| &setting.values);
     let mut paths = Vec::new();
-    named.for_each(|path| collect(path.into(), &mut paths));
-    paths
+    named.try_for_each(|path| collect(path.into(), &mut paths))?;
+    Ok(paths)
 }
 
 /// Adds `path`, and the files that it names directly or not.
-fn collect(path: PathBuf, paths: &mut Vec<PathBuf>) {
-    if !path.is_file() || paths.contains(&path) || paths.len() >= MAX_FILES {
-        return;
+fn collect(path: PathBuf, paths: &mut Vec<PathBuf>) -> Result<()> {
+    if !util::fs::is_file(&path)? || paths.contains(&path) || paths.len() >= MAX_FILES {
+        return Ok(());
     }
-    let text = config::file::read_text(&path).unwrap_or_default();
+    let is_from_kernel = |error: &std::io::Error| error.raw_os_error().is_some();
+    let text = match config::file::read_text(&path) {
+        Err(error) if error.downcast_ref().is_some_and(is_from_kernel) => {
+            return Err(error.context(format!("read {}", path.display())));
+        }
+        // A large or binary file names no other.
+        text => text.unwrap_or_default(),
+    };
     let document = api::yaml::parse(text.as_bytes()).unwrap_or_default().value;
     let document = Configuration::of(&document);
     let webhooks = document.authorizers().iter().map(|it| it.webhook().connection_info().kubeconfig());
@@ -68,13 +82,20 @@ fn collect(path: PathBuf, paths: &mut Vec<PathBuf>) {
     let named = webhooks.chain(plugins).chain([document.kubeconfig()]);
     let dir = path.parent().unwrap_or(Path::new("/"));
     let mut referenced: Vec<PathBuf> = named.flatten().map(|name| dir.join(name)).collect();
-    referenced.extend(apiserver_webhook::kubeconfig_files(&path).unwrap_or_default());
+    if document.clusters().iter().chain(document.users().iter()).any(|entry| entry.name().is_some()) {
+        referenced.extend(apiserver_webhook::kubeconfig_files(&path)?);
+    }
     let directories = document.plugins().iter().map(|it| it.configuration().static_manifests());
     for directory in directories.chain([document.static_manifests()]).flatten() {
-        referenced.extend(apiserver::list_static_manifests(Path::new(directory)).unwrap_or_default());
+        if util::fs::is_dir(directory)? {
+            referenced.extend(
+                apiserver::list_static_manifests(Path::new(directory))
+                    .map_err(|error| anyhow!("{directory}: {error}"))?,
+            );
+        }
     }
     paths.push(path);
-    referenced.into_iter().for_each(|path| collect(path, paths));
+    referenced.into_iter().try_for_each(|path| collect(path, paths))
 }
 
 #[cfg(test)]
@@ -94,7 +115,7 @@ mod tests {
         ];
         files.iter().for_each(|(name, text)| std::fs::write(dir.path().join(name), text).unwrap());
         let mut paths = Vec::new();
-        collect(dir.path().join("admission"), &mut paths);
+        collect(dir.path().join("admission"), &mut paths).unwrap();
         assert_eq!(paths, files.map(|(name, _)| dir.path().join(name)));
     }
 
@@ -107,7 +128,7 @@ mod tests {
             std::fs::write(path(name), text).unwrap();
         }
         let mut paths = Vec::new();
-        collect(path("admission"), &mut paths);
+        collect(path("admission"), &mut paths).unwrap();
         assert_eq!(paths, [path("admission"), path("policy.yaml")]);
     }
 

@@ -106,7 +106,7 @@ impl Machine {
         }
         // An IPv4 cluster accepts an IPv6 node address, but only on request.
         if has_ipv6 || (self.ip.is_ipv6() && !self.has_fixed_ip) {
-            let other = self.secondary_ip.or_else(|| node_network::of_other_family(self.ip));
+            let other = self.secondary_ip.map_or_else(|| node_network::of_other_family(self.ip), |ip| Ok(Some(ip)))?;
             self.secondary_ip = other.filter(|_| is_dual);
             if self.ip.is_ipv4() != primary.is_ipv4() {
                 let is_bound = !self.listen.bind_address.is_unspecified();

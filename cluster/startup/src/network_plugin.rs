@@ -52,9 +52,11 @@ fn marker(layout: &Layout) -> PathBuf {
 }
 
 /// Whether the cluster had `--pod-network cni` when this machine last learned its settings.
-#[must_use]
-pub fn is_saved(layout: &Layout) -> bool {
-    marker(layout).exists()
+///
+/// # Errors
+/// The data directory cannot be read.
+pub fn is_saved(layout: &Layout) -> Result<bool> {
+    Ok(util::fs::exists(marker(layout))?)
 }
 
 /// Records what [`is_saved`] returns.
@@ -63,7 +65,7 @@ pub fn is_saved(layout: &Layout) -> bool {
 /// The data directory cannot be written.
 pub fn save(layout: &Layout, is_cluster_wide: bool) -> Result<()> {
     let path = marker(layout);
-    match (is_cluster_wide, is_saved(layout)) {
+    match (is_cluster_wide, is_saved(layout)?) {
         (true, false) => write_private(&path, b""),
         (false, true) => std::fs::remove_file(&path).with_context(|| format!("remove {}", path.display())),
         _ => Ok(()),

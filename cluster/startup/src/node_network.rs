@@ -18,12 +18,12 @@ pub fn address(args: &NodeArgs) -> Result<IpAddr> {
 
 /// The node's address in the other IP family than `ip`'s, from the same interface. If no interface has `ip`, as
 /// behind NAT, it is the default address.
-pub fn of_other_family(ip: IpAddr) -> Option<IpAddr> {
-    let link = netif::interfaces().ok()?.into_iter().find(|(_, addresses)| addresses.contains(&ip));
+pub fn of_other_family(ip: IpAddr) -> Result<Option<IpAddr>> {
+    let link = netif::interfaces()?.into_iter().find(|(_, addresses)| addresses.contains(&ip));
     let family = node_address::Family::of(ip).other();
     match link {
         Some((name, _)) => node_address::on_link(&name, family),
-        None => Some(node_address::find(Some(family)).ok()??.address.addr()),
+        None => Ok(node_address::find(Some(family))?.map(|choice| choice.address.addr())),
     }
 }
 
@@ -39,7 +39,7 @@ pub fn on_interface(name: &str, wanted: Option<IpAddr>, interfaces: &netif::Inte
         );
     };
     let ipv4 = addresses.iter().copied().find(|ip| ip.is_ipv4() && is_usable(ip));
-    match (wanted, ipv4.or_else(|| node_address::on_link(name, node_address::Family::V6))) {
+    match (wanted, ipv4.or(node_address::on_link(name, node_address::Family::V6)?)) {
         (Some(ip), _) if addresses.contains(&ip) => Ok(ip),
         (Some(ip), _) => bail!(
             "the node address {ip} is not on --node-interface {name}\n\
@@ -60,13 +60,20 @@ fn is_usable(ip: &IpAddr) -> bool {
 /// The settings of the Pod network on the node with the address `ip`.
 pub fn settings(args: &NodeArgs, ip: IpAddr) -> Result<Settings> {
     let mode = config::rules::pod_network_mode(args)?;
-    let mtu = args.core.pod_mtu.unwrap_or_else(|| derived_mtu(mode, ip));
+    let mtu = match args.core.pod_mtu {
+        Some(mtu) => mtu,
+        None => mtu_over(netif::try_uplink(ip)?, mode, ip),
+    };
     Ok(Settings { mode, mtu, external: args.tunnel_external_ip, ..Settings::default() })
 }
 
 /// The Pod MTU that fits the uplink of the node with the address `ip`.
 pub fn derived_mtu(mode: Mode, ip: IpAddr) -> u32 {
-    mtu::pod_mtu(netif::uplink(ip).map_or(mtu::ETHERNET, |uplink| uplink.mtu), mode, ip)
+    mtu_over(netif::uplink(ip), mode, ip)
+}
+
+fn mtu_over(uplink: Option<netif::Uplink>, mode: Mode, ip: IpAddr) -> u32 {
+    mtu::pod_mtu(uplink.map_or(mtu::ETHERNET, |uplink| uplink.mtu), mode, ip)
 }
 
 #[cfg(test)]

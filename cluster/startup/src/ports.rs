@@ -240,8 +240,9 @@ fn holder(port: &Port) -> Option<String> {
 
 /// The addresses on which a process in this network namespace accepts TCP connections.
 pub fn listeners(pid: i32) -> Vec<SocketAddr> {
-    let files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    let targets: Vec<_> = files.filter_map(|file| std::fs::read_link(file.path()).ok()).collect();
+    // The result only decides a hint, and the process may have exited.
+    let files = util::fs::list(format!("/proc/{pid}/fd")).unwrap_or_default().into_iter();
+    let targets: Vec<_> = files.filter_map(|file| std::fs::read_link(file.path).ok()).collect();
     let is_its = |socket: &Socket| targets.contains(&format!("socket:[{}]", socket.inode).into());
     let sockets = kube_proxy::listeners::read(kube_proxy::model::Protocol::Tcp);
     sockets.into_iter().filter(is_its).map(|socket| socket.address).collect()

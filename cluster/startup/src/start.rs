@@ -186,20 +186,19 @@ fn lost_address(ip: &str) -> String {
 /// Drops a remembered `node-ip` that the machine no longer has, as a start does once it has waited for it.
 pub fn forget_lost_address(record: &Record, resolved: &mut Resolved) {
     let remembered = resolved.settings.get(NODE_IP).filter(|setting| setting.source == Source::Remembered);
-    let Some(ip) = remembered.and_then(Setting::value).filter(|ip| record.node_ip_was_local && !is_local(ip)) else {
+    let Some(ip) =
+        remembered.and_then(Setting::value).filter(|ip| record.node_ip_was_local && is_local(ip) == Some(false))
+    else {
         return;
     };
     resolved.warnings.push(lost_address(ip));
     resolved.settings.remove(NODE_IP);
 }
 
-fn is_local(ips: &str) -> bool {
-    let ip = ips.split(',').next().unwrap_or_default().trim();
-    let (Ok(ip), Ok(interfaces)) = (ip.parse::<IpAddr>(), nix::ifaddrs::getifaddrs()) else { return false };
-    interfaces.filter_map(|interface| interface.address).any(|address| {
-        address.as_sockaddr_in().is_some_and(|v4| ip == v4.ip())
-            || address.as_sockaddr_in6().is_some_and(|v6| ip == v6.ip())
-    })
+/// Whether the first of `ips` is on an interface, or `None` if the interfaces cannot be listed.
+fn is_local(ips: &str) -> Option<bool> {
+    let Ok(ip) = ips.split(',').next().unwrap_or_default().trim().parse::<IpAddr>() else { return Some(false) };
+    Some(host::netif::interfaces().ok()?.values().any(|addresses| addresses.contains(&ip)))
 }
 
 /// Checks that the settings say whom to join. An agent that has joined falls back on the servers that it knows.
@@ -207,7 +206,7 @@ pub fn check_join(mode: Mode, stored: &Stored, resolved: &mut Resolved) -> Resul
     let given = |name: &str| resolved.settings.get(name).filter(|setting| !setting.values.is_empty());
     match (mode, given(TOKEN)) {
         (Mode::Agent, _) if given("server").is_none() => {
-            let known = std::fs::read_to_string(stored.layout.servers()).unwrap_or_default();
+            let known = util::fs::read_to_string(stored.layout.servers())?.unwrap_or_default();
             let Some(server) = known.lines().next() else {
                 bail!(
                     "no server to join\nhint: pass --server https://IP:6443, or set `server` in {}",
@@ -217,7 +216,7 @@ pub fn check_join(mode: Mode, stored: &Stored, resolved: &mut Resolved) -> Resul
             let setting = Setting { values: vec![format!("https://{server}")], source: Source::Remembered };
             resolved.settings.insert("server".to_owned(), setting);
         }
-        (Mode::Server, Some(token)) if given("join").is_none() && !stored.has_joined() => bail!(
+        (Mode::Server, Some(token)) if given("join").is_none() && !stored.has_joined()? => bail!(
             "a token is set ({}), but no server to join\nhint: add --join https://IP:6443. The first server of a \
              cluster takes no token; `cox token create` prints one when it runs",
             token.source
@@ -279,7 +278,10 @@ fn record_of(start: &Start) -> Record {
     let settings = settings();
     Record {
         as_service: std::env::var_os("NOTIFY_SOCKET").is_some(),
-        node_ip_was_local: settings.get(NODE_IP).and_then(Setting::value).is_some_and(is_local),
+        node_ip_was_local: settings
+            .get(NODE_IP)
+            .and_then(Setting::value)
+            .is_some_and(|ip| is_local(ip).unwrap_or(start.node_ip_was_local)),
         ..Record::of_start(start.mode, &settings)
     }
 }
@@ -298,7 +300,8 @@ pub fn begin(data_dir: &Path) {
     let Ok(old) = Record::read(&layout) else { return };
     let new = match up {
         Some(start)
-            if matches!(store::has_data(&layout.store()), Ok(false)) && !layout.pki().join("ca.crt").exists() =>
+            if matches!(store::has_data(&layout.store()), Ok(false))
+                && matches!(util::fs::exists(layout.pki().join("ca.crt")), Ok(false)) =>
         {
             Record { remembered: old.remembered, unfinished: true, ..record_of(start) }
         }

@@ -65,7 +65,7 @@ fn check_node(args: &NodeArgs, layout: &Layout) -> Result<()> {
 
 /// A server that joins or was restored learns the cluster's ranges only as it starts.
 fn check_network(flags: &NetworkArgs, joins: bool, layout: &Layout) -> Result<()> {
-    let is_new = !joins && !store::has_data(&layout.store())? && !layout.pki().join("ca.crt").exists();
+    let is_new = !joins && !store::has_data(&layout.store())? && !util::fs::exists(layout.pki().join("ca.crt"))?;
     let network = match ClusterNetwork::saved(layout)? {
         Some(saved) if store::is_there(&layout.store())? => ranges::extend(&flags.ranges, &saved, &[])?,
         None if is_new => ranges::choose_without_host(&flags.ranges)?,

@@ -21,7 +21,8 @@ pub fn configured_timeout() -> Result<Duration> {
 
 /// What the process that holds the data directory is waiting for, if anything.
 pub fn reason(layout: &Layout) -> Option<String> {
-    std::fs::read_to_string(path(layout)).ok()
+    // An unreadable file must not pass for a finished start.
+    util::fs::read_to_string(path(layout)).unwrap_or_else(|error| Some(format!("in an unknown state: {error}")))
 }
 
 fn path(layout: &Layout) -> PathBuf {

@@ -1,9 +1,9 @@
 //! The data directory: which file lies where, and the short id that marks what a cluster makes in the kernel.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt as _, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -54,33 +54,33 @@ impl Layout {
 
     /// Makes the directory, private to root, and resolves its path: the cluster's id depends on it.
     pub fn create(dir: &Path) -> Result<Self> {
-        let mut builder = DirBuilder::new();
-        builder.recursive(true).mode(0o700);
-        builder.create(dir).with_context(|| format!("create the data directory {}", dir.display()))?;
+        let create = |dir: &Path| util::fs::create_dir_all_with_mode(dir, 0o700);
+        create(dir).with_context(|| format!("create the data directory {}", dir.display()))?;
         let layout = Self::at(dir)?;
         // First of all, so that whatever is made here can be told from what others keep in such a directory.
         let mark = layout.lock_file();
         private_file().open(&mark).with_context(|| format!("create {}", mark.display()))?;
         for sub in ["pki", "store", "runtime", "run", "kubelet", "kubelet/manifests", "log", "log/pods"] {
             let path = layout.dir.join(sub);
-            builder.create(&path).with_context(|| format!("create {}", path.display()))?;
+            create(&path).with_context(|| format!("create {}", path.display()))?;
         }
         Ok(layout)
     }
 
     /// Whether a cluster, or its images, were ever here.
-    pub fn is_ours(&self) -> bool {
-        self.lock_file().exists()
+    pub fn is_ours(&self) -> io::Result<bool> {
+        unless_private(util::fs::exists(self.lock_file()))
     }
 
     /// Whether this is the directory of a node that has joined a cluster and has none of its keys.
-    pub fn is_agent(&self) -> bool {
-        self.pki().join("kubelet-client.crt").exists() && !self.pki().join("ca.key").exists()
+    pub fn is_agent(&self) -> io::Result<bool> {
+        let has = |name: &str| unless_private(util::fs::exists(self.pki().join(name)));
+        Ok(has("kubelet-client.crt")? && !has("ca.key")?)
     }
 
     /// Fails on an agent, with the advice to run `cox COMMAND` on a server.
     pub fn refuse_agent(&self, command: &str) -> Result<()> {
-        if self.is_agent() {
+        if self.is_agent()? {
             bail!("cannot run `cox {command}`: this machine is an agent\nhint: run the command on a server");
         }
         Ok(())
@@ -154,11 +154,11 @@ impl Layout {
     /// Takes the directory for this process; a second one is refused. The lock goes with the process, however it ends.
     pub fn lock(&self) -> Result<Lock> {
         let path = self.lock_file();
-        let file = inherited(&path).map_or_else(|| private_file().open(&path), Ok);
+        let file = inherited(&path).transpose().unwrap_or_else(|| private_file().open(&path));
         let file = file.with_context(|| format!("open {}", path.display()))?;
         match wait_for(file).with_context(|| format!("lock {}", path.display()))? {
             Some(lock) => Ok(Lock { file: lock, pid_file: self.pid_file() }),
-            None => match self.running() {
+            None => match self.running().ok().flatten() {
                 Some(pid) => bail!(
                     "a cluster is already running in {} (process {pid})\nhint: stop it with `cox down`, or pass a \
                      different --data-dir",
@@ -170,18 +170,36 @@ impl Layout {
     }
 
     /// Whether a process has the directory. It has it a moment longer than its pid is written.
-    pub fn is_taken(&self) -> bool {
-        let Ok(lock) = OpenOptions::new().write(true).open(self.lock_file()) else { return false };
-        matches!(Flock::lock(lock, FlockArg::LockExclusiveNonblock), Err((_, Errno::EWOULDBLOCK)))
+    pub fn is_taken(&self) -> io::Result<bool> {
+        let path = self.lock_file();
+        // Shared, so that it works on a read-only file system, and two callers do not mistake each other for a cluster.
+        let probe = File::open(&path).and_then(|file| match Flock::lock(file, FlockArg::LockSharedNonblock) {
+            Ok(_) => Ok(false),
+            Err((_, Errno::EWOULDBLOCK)) => Ok(true),
+            Err((_, errno)) => Err(errno.into()),
+        });
+        match unless_private(probe) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
+            Err(error) => Err(io::Error::new(error.kind(), format!("test the lock {}: {error}", path.display()))),
+            taken => taken,
+        }
     }
 
     /// The process that runs this cluster, if one does.
-    pub fn running(&self) -> Option<i32> {
-        if !self.is_taken() {
-            return None;
+    pub fn running(&self) -> io::Result<Option<i32>> {
+        if !self.is_taken()? {
+            return Ok(None);
         }
-        let written = fs::read_to_string(self.pid_file()).ok().and_then(|text| text.trim().parse().ok());
-        written.or_else(|| holder(&self.lock_file()))
+        let written = util::fs::read_to_string(self.pid_file())?.and_then(|text| text.trim().parse().ok());
+        if written.is_some() { Ok(written) } else { holder(&self.lock_file()) }
+    }
+}
+
+/// A data directory is private, so for an unprivileged user it holds no cluster.
+fn unless_private(found: io::Result<bool>) -> io::Result<bool> {
+    match found {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !nix::unistd::geteuid().is_root() => Ok(false),
+        found => found,
     }
 }
 
@@ -192,33 +210,33 @@ fn private_file() -> OpenOptions {
 }
 
 /// Takes the lock file from standard input, if [`Lock::duplicate`] put it there.
-fn inherited(path: &Path) -> Option<File> {
-    let file = File::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
+fn inherited(path: &Path) -> io::Result<Option<File>> {
+    let file = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let inode = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-    if inode(file.metadata().ok()?) != inode(fs::metadata(path).ok()?) {
-        return None;
+    if Some(inode(file.metadata()?)) != util::fs::metadata(path)?.map(inode) {
+        return Ok(None);
     }
     // Child processes must not inherit the lock.
-    nix::unistd::dup2_stdin(File::open("/dev/null").ok()?).ok()?;
-    Some(file)
+    nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
+    Ok(Some(file))
 }
 
 /// The process that holds a file's lock, as the kernel lists them: on a full disk there may be no pid file.
 #[cfg(target_os = "linux")]
-fn holder(path: &Path) -> Option<i32> {
+fn holder(path: &Path) -> io::Result<Option<i32>> {
     use nix::sys::stat::{major, minor};
-    let of = fs::metadata(path).ok()?;
+    let Some(of) = util::fs::metadata(path)? else { return Ok(None) };
     // As fs/locks.c writes it: inodes are told apart by their file system only.
     let file = format!("{:02x}:{:02x}:{}", major(of.dev()), minor(of.dev()), of.ino());
-    let locks = fs::read_to_string("/proc/locks").ok()?;
+    let locks = util::fs::read_to_string("/proc/locks")?.unwrap_or_default();
     let held = locks.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let mut ours = held.filter(|words| words.get(1) == Some(&"FLOCK") && words.get(5) == Some(&file.as_str()));
-    ours.next()?.get(4)?.parse().ok()
+    Ok(ours.next().and_then(|words| words.get(4)?.parse().ok()))
 }
 
 #[cfg(not(target_os = "linux"))]
-fn holder(_: &Path) -> Option<i32> {
-    None
+fn holder(_: &Path) -> io::Result<Option<i32>> {
+    Ok(None)
 }
 
 /// Locks a file for this process; `None` when another process has it for longer than a killed one's children could.
@@ -309,18 +327,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_failed_probe_decides_neither_the_role_nor_that_nothing_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::create(dir.path()).unwrap();
+        fs::write(layout.pki().join("kubelet-client.crt"), "").unwrap();
+        fs::remove_file(layout.lock_file()).unwrap();
+        assert!(layout.is_agent().unwrap() && !layout.is_ours().unwrap() && !layout.is_taken().unwrap());
+        for path in [layout.pki().join("ca.key"), layout.lock_file()] {
+            std::os::unix::fs::symlink(&path, &path).unwrap();
+        }
+        assert!(layout.is_agent().is_err() && layout.is_ours().is_err() && layout.running().is_err());
+    }
+
+    #[test]
     fn a_second_process_is_refused_and_the_pid_is_known() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::create(&dir.path().join("cluster")).unwrap();
-        assert_eq!(layout.running(), None);
+        assert_eq!(layout.running().unwrap(), None);
         let lock = layout.lock().unwrap();
         lock.write_pid().unwrap();
-        assert_eq!(layout.running(), Some(std::process::id().try_into().unwrap()));
+        assert_eq!(layout.running().unwrap(), Some(std::process::id().try_into().unwrap()));
         fs::remove_file(layout.pid_file()).unwrap();
-        assert_eq!(layout.running(), Some(std::process::id().try_into().unwrap()), "the kernel knows it, too");
+        assert_eq!(layout.running().unwrap(), Some(std::process::id().try_into().unwrap()), "the kernel knows it, too");
         assert!(layout.lock().is_err());
         drop(lock);
-        assert_eq!(layout.running(), None);
+        assert_eq!(layout.running().unwrap(), None);
         layout.lock().unwrap();
     }
 

@@ -88,7 +88,8 @@ fn wait_for_successor(listener: &UnixListener) -> io::Result<Option<UnixStream>>
         if poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], POLL_MILLISECONDS)? > 0 {
             return Ok(Some(listener.accept()?.0));
         }
-        if File::open(".")?.try_lock().is_err() {
+        // After a failure a successor may be waiting. The total timeout still ends the holder.
+        if !File::open(".").is_ok_and(|folder| folder.try_lock().is_ok()) {
             last_attached = Instant::now();
         }
     }

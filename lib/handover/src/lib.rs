@@ -6,11 +6,10 @@
 pub mod holder;
 mod transfer;
 
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -29,8 +28,8 @@ pub fn attach(data_dir: &Path) {
 /// Ends all holders of a data directory, and blocks until their ports are free.
 pub fn release_all(data_dir: &Path) {
     let folder = data_dir.join(FOLDER);
-    for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
-        report("close the held sockets", take(&folder, &entry.file_name().to_string_lossy()));
+    for entry in report("list the socket holders", util::fs::list(&folder)) {
+        report("close the held sockets", take(&folder, &entry.name.to_string_lossy()));
     }
 }
 
@@ -54,7 +53,7 @@ impl Handover {
         }
         let Self { folder, component } = self.clone();
         let held = task::spawn_blocking(move || {
-            DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+            util::fs::create_dir_all_with_mode(&folder, 0o700)?;
             lock_until_exit(&folder)?;
             holder::start(&folder, component, &sockets)
         });

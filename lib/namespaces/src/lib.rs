@@ -6,7 +6,7 @@
 pub mod isolation;
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
+use std::io::{self, BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 const UNTIL_INPUT_ENDS: &str = "exec 3<&0; cat <&3 >/dev/null & echo up; wait $!";
 const UNTIL_KILLED: &str = "echo up; exec >/dev/null 2>&1; while :; do sleep 1000000 || [ $? -gt 128 ]; done";
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The error of a read in `/proc` whose process has exited since the file was opened.
+const ESRCH: i32 = 3;
 
 /// Identifies a process, even after its ID is reused or the host has rebooted.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -31,12 +33,25 @@ pub struct Process {
 impl Process {
     /// The process with this ID, unless it has exited.
     pub fn find(pid: i32) -> Option<Self> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let mut fields = stat.rsplit(')').next()?.split_whitespace();
+        Self::read(pid).ok().flatten()
+    }
+
+    fn read(pid: i32) -> io::Result<Option<Self>> {
+        let stat = match fs::read_to_string(format!("/proc/{pid}/stat")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(ESRCH) => {
+                return Ok(None);
+            }
+            // Another user's process under `hidepid`, or one whose name is not UTF-8, has reused the ID.
+            Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidData) => {
+                return Ok(None);
+            }
+            stat => stat?,
+        };
+        let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
         // A zombie has left its namespaces, and some init programs take seconds to reap it.
-        fields.next().filter(|state| *state != "Z")?;
-        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned();
-        Some(Self { pid, start_time: fields.nth(18)?.parse().ok()?, boot_id })
+        let start_time = fields.next().filter(|state| *state != "Z").and_then(|_| fields.nth(18)?.parse().ok());
+        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
+        Ok(start_time.map(|start_time| Self { pid, start_time, boot_id }))
     }
 
     pub fn pid(&self) -> i32 {
@@ -44,7 +59,8 @@ impl Process {
     }
 
     pub fn is_running(&self) -> bool {
-        Self::find(self.pid).as_ref() == Some(self)
+        // A process that cannot be inspected may still run.
+        Self::read(self.pid).map_or(true, |found| found.as_ref() == Some(self))
     }
 
     /// The start of a command line that runs a program in its namespaces. `options` are those of `nsenter`.

@@ -164,7 +164,7 @@ impl List {
             return Ok(());
         }
         if let Some(dir) = path.parent() {
-            fs::create_dir_all(dir)?;
+            util::fs::create_dir_all(dir)?;
             util::file::sync_parent(dir)?;
         }
         // A server's API server and kubelet both write the file.

@@ -1,6 +1,5 @@
 //! Files and directories that only their owner may read. Errors name the path.
 
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::{fs, io};
 
@@ -32,9 +31,6 @@ pub fn is_full(error: &io::Error) -> bool {
 
 /// Makes a directory for root alone, with its parents; there already is fine.
 pub fn private_directory(path: &Path) -> io::Result<()> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
+    crate::fs::create_dir_all_with_mode(path, 0o700)
         .map_err(|error| io::Error::new(error.kind(), format!("make directory {}: {error}", path.display())))
 }

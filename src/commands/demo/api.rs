@@ -55,7 +55,7 @@ impl<'a> Cluster<'a> {
         let mut reported = false;
         let ready = poll(timeout, async || match attempt().await {
             Ok(connected) => Ok(Poll::Ready(connected)),
-            Err(_) if !layout.is_taken() => bail!("its process exited; see {}", layout.log_file().display()),
+            Err(_) if !layout.is_taken()? => bail!("its process exited; see {}", layout.log_file().display()),
             Err(error) => {
                 if !std::mem::replace(&mut reported, true) {
                     progress.reached("waiting for the cluster to become ready");

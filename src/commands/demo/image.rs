@@ -148,7 +148,8 @@ fn entries() -> Vec<Entry> {
 
 /// Where a loaded object goes in the image. Returns `None` for the vDSO, which is not a file.
 fn library(path: &Path, is_interpreter: bool) -> Option<Entry> {
-    if !path.is_file() {
+    // A library that cannot be inspected stays, so that copying it reports the error.
+    if matches!(util::fs::is_file(path), Ok(false)) {
         return None;
     }
     // The kernel opens the interpreter by the path in the executable's header.

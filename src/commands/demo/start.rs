@@ -19,7 +19,7 @@ use keys::peer;
 /// The directory belongs to an agent, or to a stopped cluster that `cox up` did not start; or the start failed.
 pub fn ensure_running(data_dir: &Path, progress: &Progress) -> Result<Layout> {
     let layout = Layout::at(data_dir)?;
-    if layout.is_agent() {
+    if layout.is_agent()? {
         bail!(
             "cannot run the demo: {} belongs to an agent, which has no administrator credentials\n\
              hint: run `cox demo` on a server of the cluster",
@@ -27,7 +27,7 @@ pub fn ensure_running(data_dir: &Path, progress: &Progress) -> Result<Layout> {
         );
     }
     netns::enter(&layout)?;
-    if layout.running().is_some() {
+    if layout.running()?.is_some() {
         progress.reached(&format!("using the running cluster in {}", layout.dir().display()));
         return Ok(layout);
     }
@@ -41,7 +41,7 @@ pub fn ensure_running(data_dir: &Path, progress: &Progress) -> Result<Layout> {
 
 /// Whether a cluster was ever started here. A directory that only holds images has none.
 fn has_cluster(layout: &Layout) -> Result<bool> {
-    Ok(layout.pki().join("ca.crt").exists() || store::is_there(&layout.store())?)
+    Ok(util::fs::exists(layout.pki().join("ca.crt"))? || store::is_there(&layout.store())?)
 }
 
 /// The flags that restart the stopped cluster, beyond its remembered settings. Fails if `cox up` did not last run it.
@@ -51,7 +51,7 @@ fn restart_flags(layout: &Layout) -> Result<Vec<String>> {
         Some(_) if record.as_service => "it last ran as a service, so start that service (`systemctl start cox`)",
         Some(Mode::Up) => return Ok(record.flags_to_resume()),
         Some(Mode::Server) => "start it with `cox server`",
-        _ if peer::is_server(layout) => "start it with `cox server` and the flags that you used before",
+        _ if peer::is_server(layout)? => "start it with `cox server` and the flags that you used before",
         _ => "start it with the command and flags that you used before (for example `cox up --detach`)",
     };
     bail!(
@@ -76,7 +76,7 @@ fn up(layout: &Layout, flags: &[String]) -> Result<()> {
     }
     let status = child.wait().context("cannot wait for `cox up`")?;
     // Another `cox demo` or `cox up` may have won the race to start it.
-    if !status.success() && layout.running().is_none() {
+    if !status.success() && layout.running()?.is_none() {
         bail!("cannot start the cluster: `cox up` failed ({status})");
     }
     Ok(())

@@ -16,7 +16,7 @@ use crate::args::store::RecoverArgs;
 pub fn run(args: &RecoverArgs) -> Result<()> {
     start_logging()?;
     ctl_cluster::local::require_access(&args.data_dir, "store recover")?;
-    if let Some(layout) = crate::commands::snapshot::cluster_of(&args.data_dir) {
+    if let Some(layout) = crate::commands::snapshot::cluster_of(&args.data_dir)? {
         layout.refuse_agent("store recover")?;
     }
     let dir = place(&args.data_dir)?;

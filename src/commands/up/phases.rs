@@ -107,6 +107,7 @@ impl Server<'_> {
             snapshots: backup::snapshots::Schedule::new(&args.snapshots, layout.dir(), &machine.name)?,
         };
         let mut parts = Parts::new();
+        parts.report_to(machine.failures.clone());
         let datastore = self.open_datastore(args, &mut machine, &mut parts).await?;
         let (mut shared, applied) =
             SharedSettings::open(&datastore, layout, &machine, args, provisional, progress).await?;

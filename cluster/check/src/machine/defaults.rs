@@ -17,19 +17,22 @@ pub fn check() -> Vec<Finding> {
     let sysctl = listed(&SYSCTL_DIRS).filter(|path| path.extension().is_some_and(|extension| extension == "conf"));
     let sysctl = read(sysctl.chain([PathBuf::from(SYSCTL_CONF)]));
     let mut findings = Vec::from_iter(defaults::forwarding(&sysctl));
-    if Path::new(LOCAL_PROGRAM).exists() {
+    // These probes only decide a hint.
+    let exists = |path: &Path| util::fs::exists(path).unwrap_or(false);
+    if exists(Path::new(LOCAL_PROGRAM)) {
         // sudo skips the files with a dot in their name.
         let included = listed(&["/etc/sudoers.d"]).filter(|path| path.extension().is_none());
         let sudoers = read(std::iter::once(PathBuf::from("/etc/sudoers")).chain(included));
-        findings.extend(defaults::sudo(&sudoers, |directory| directory.join("cox").exists()));
+        findings.extend(defaults::sudo(&sudoers, |directory| exists(&directory.join("cox"))));
     }
     findings
 }
 
 /// The files of the directories, in the order of their names.
 fn listed(directories: &[&str]) -> impl Iterator<Item = PathBuf> + use<> {
-    let entries = directories.iter().flat_map(fs::read_dir).flatten().flatten();
-    entries.map(|entry| (entry.file_name(), entry.path())).collect::<BTreeMap<_, _>>().into_values()
+    // The files only decide a hint.
+    let entries = directories.iter().flat_map(util::fs::list).flatten();
+    entries.map(|entry| (entry.name, entry.path)).collect::<BTreeMap<_, _>>().into_values()
 }
 
 fn read(paths: impl Iterator<Item = PathBuf>) -> Vec<File> {

@@ -20,9 +20,10 @@ pub fn release() -> String {
 pub fn gather(depth: Depth) -> Facts {
     let release = release();
     let modules = Path::new("/lib/modules").join(&release);
-    let is_loaded = |module: &&str| Path::new("/sys/module").join(module).exists();
+    // These probes only decide advice. After a failure, the other sources show whether a module is available.
+    let is_loaded = |module: &&str| util::fs::exists(Path::new("/sys/module").join(module)).unwrap_or(false);
     let loaded: Vec<&str> = FEATURES.iter().map(|feature| feature.module).filter(is_loaded).collect();
-    let modprobe_files = MODPROBE_DIRS.iter().flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path());
+    let modprobe_files = MODPROBE_DIRS.iter().flat_map(util::fs::list).flatten().map(|entry| entry.path);
     let modprobe_files = modprobe_files.filter(|path| path.extension().is_some_and(|extension| extension == "conf"));
     let lists = read(modules.join("modules.builtin")).zip(read(modules.join("modules.dep")));
     Facts {
@@ -33,7 +34,7 @@ pub fn gather(depth: Depth) -> Facts {
         modules_disabled: read("/proc/sys/kernel/modules_disabled").is_some_and(|text| text.trim() == "1"),
         missing_namespaces: NAMESPACES
             .into_iter()
-            .filter(|kind| !Path::new("/proc/self/ns").join(kind).exists())
+            .filter(|kind| matches!(util::fs::exists(Path::new("/proc/self/ns").join(kind)), Ok(false)))
             .collect(),
         has_seccomp: read("/proc/self/status").is_none_or(|status| status.contains("\nSeccomp:")),
         release,
@@ -56,7 +57,8 @@ fn config(release: &str) -> Option<String> {
 
 /// Whether processes keep a group from passing on its controllers. A machine's root, which has no type, is exempt.
 fn is_occupied(group: &Path) -> bool {
-    group.join("cgroup.type").exists() && read(group.join("cgroup.procs")).is_some_and(|pids| !pids.is_empty())
+    matches!(util::fs::exists(group.join("cgroup.type")), Ok(true))
+        && read(group.join("cgroup.procs")).is_some_and(|pids| !pids.is_empty())
 }
 
 /// `None` if no cgroups are mounted.
@@ -72,7 +74,7 @@ pub fn cgroups() -> Option<Cgroups> {
         Layout::V2 { root } => Cgroups {
             version: 2,
             // A container's main program empties the group when it starts.
-            is_root_occupied: is_occupied(&root) && !container_init::is_main_program(),
+            is_root_occupied: is_occupied(&root) && matches!(container_init::is_main_program(), Ok(false)),
             controllers: read(root.join("cgroup.controllers"))?.split_whitespace().map(str::to_owned).collect(),
             read_only: Some(root).filter(is_read_only),
         },

@@ -49,8 +49,14 @@ pub async fn check(start: &Start, peers: &[std::net::IpAddr]) -> Vec<Finding> {
     if start.mode != Mode::Agent && !machine.disabled.contains(&Addon::Apps) {
         findings.extend(plan::apps::judge(&defaults::for_apps()));
     }
+    let presence =
+        start.layout.running().and_then(|pid| Ok((pid, util::fs::exists(start.layout.pki().join("ca.crt"))?)));
+    let (running, is_member) = match presence {
+        Ok(presence) => presence,
+        Err(error) => return [findings, vec![Finding::refusal("data-dir", &error.into())]].concat(),
+    };
     let (facts, server, api_address) = tokio::join!(
-        network::gather(start, &machine),
+        network::gather(start, &machine, running, is_member),
         network::server(start),
         api_address::check(start, &machine, peers)
     );
@@ -81,14 +87,15 @@ pub fn before_start(layout: &Layout, machine: &Machine, node: &NodeArgs, progres
 
 fn system(layout: &Layout, kubelet: &kubelet::Settings, node: &NodeArgs, depth: Depth) -> Vec<Finding> {
     let has_own_runtime = node.endpoints.container_runtime_endpoint.is_none() && kubelet.runtime_endpoint().is_none();
-    let has_plugin = PluginSettings::new(node).routes_pods() || network_plugin::is_saved(layout);
+    // If that is unknown, the stricter checks of the built-in network apply.
+    let has_plugin = PluginSettings::new(node).routes_pods() || network_plugin::is_saved(layout).unwrap_or(false);
     let needs = plan::kernel::Needs { runtime: has_own_runtime, pod_network: !has_plugin };
     let mut findings = plan::kernel::judge(&kernel::gather(depth), needs);
     if node.pod_network == Some(kube_proxy::node::Mode::Wireguard) && !kube_proxy::node::wireguard::is_supported() {
         let fix = "install the module `wireguard`, or run a VPN and pass --node-interface";
         findings.push(Finding::error("kernel", "the kernel has no WireGuard, which --pod-network needs", fix));
     }
-    if container_init::is_main_program() && !container_init::is_privileged() {
+    if matches!(container_init::is_main_program(), Ok(true)) && !container_init::is_privileged() {
         let message = "the container is not privileged, so the node will not start";
         findings.push(Finding::error("kernel", message, "run it with --privileged"));
     }
@@ -128,7 +135,7 @@ async fn describe(start: &Start) -> Result<Machine> {
     };
     machine.configure(&start.addons, start.mode)?;
     if start.mode == Mode::Agent || node.pod_network.is_none() {
-        machine.set_cluster_plugin(network_plugin::is_saved(&start.layout));
+        machine.set_cluster_plugin(network_plugin::is_saved(&start.layout)?);
     }
     let saved = ClusterNetwork::saved(&start.layout)?.unwrap_or_default();
     machine.network =

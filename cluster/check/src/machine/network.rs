@@ -22,7 +22,7 @@ use crate::settings::Start;
 
 const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub async fn gather(start: &Start, machine: &Machine) -> Facts {
+pub async fn gather(start: &Start, machine: &Machine, running: Option<i32>, is_member: bool) -> Facts {
     let has_etcd = start.has_etcd_flag || ExternalEtcd::saved(&start.layout).is_ok_and(|saved| saved.is_some());
     let control_plane = match start.mode {
         Mode::Agent => ControlPlane::None,
@@ -30,7 +30,7 @@ pub async fn gather(start: &Start, machine: &Machine) -> Facts {
         Mode::Server | Mode::Up => ControlPlane::Api,
     };
     let membership = match start.mode {
-        _ if start.layout.pki().join("ca.crt").exists() => Membership::Member,
+        _ if is_member => Membership::Member,
         Mode::Agent => Membership::Joining,
         _ if start.server.is_some() => Membership::Joining,
         _ => Membership::Founding,
@@ -49,7 +49,7 @@ pub async fn gather(start: &Start, machine: &Machine) -> Facts {
         membership,
         node_ip: machine.ip,
         is_local: netif::is_local(machine.ip),
-        running: start.layout.running(),
+        running,
         ports: ports::survey(machine, control_plane),
         cluster: machine.network.clone(),
         range_flags: start.network.ranges.clone(),

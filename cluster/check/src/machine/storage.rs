@@ -24,7 +24,7 @@ pub fn gather(layout: &Layout, kubelet: &kubelet::Settings) -> Result<Facts> {
         threshold: config.inode_eviction_threshold(signed(stat.files())),
     };
     let runtime = nearest_directory(&layout.runtime())?;
-    let gets_tmpfs = container_init::is_main_program() && container_init::needs_tmpfs(&runtime);
+    let gets_tmpfs = container_init::is_main_program()? && container_init::needs_tmpfs(&runtime);
     Ok(Facts {
         dir: layout.dir().to_owned(),
         file_system: file_system_of(&mounts, &data),
@@ -40,6 +40,6 @@ pub fn gather(layout: &Layout, kubelet: &kubelet::Settings) -> Result<Facts> {
 fn nearest_directory(path: &Path) -> Result<PathBuf> {
     let found = path.ancestors().find_map(|path| path.canonicalize().ok());
     let found = found.with_context(|| format!("no parent of {} exists", path.display()))?;
-    ensure!(found.is_dir(), "{} is not a directory", found.display());
+    ensure!(util::fs::is_dir(&found)?, "{} is not a directory", found.display());
     Ok(found)
 }

@@ -99,7 +99,8 @@ fn https_url(text: &str) -> Result<String, String> {
 /// The file is opened only with the first Ingress, so a mistake must show now.
 fn log_file(text: &str) -> Result<PathBuf, String> {
     let path = std::path::absolute(text).map_err(|error| error.to_string())?;
-    if path.is_dir() { Err("expected a file, not a directory".to_owned()) } else { Ok(path) }
+    // This only catches a mistake early. Opening the file reports any other error.
+    if util::fs::is_dir(&path).unwrap_or(false) { Err("expected a file, not a directory".to_owned()) } else { Ok(path) }
 }
 
 #[cfg(test)]

@@ -66,8 +66,8 @@ fn flags(given: &[Flag], settings: &Settings, user: &str) -> Vec<String> {
 }
 
 /// The ID of the image that was built in `root`, if one was.
-pub fn image_id(root: &Path) -> Option<String> {
-    fs::read_to_string(root.join(ID_FILE)).ok()
+pub fn image_id(root: &Path) -> std::io::Result<Option<String>> {
+    util::fs::read_to_string(root.join(ID_FILE))
 }
 
 #[cfg(test)]

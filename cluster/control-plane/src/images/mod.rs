@@ -181,7 +181,7 @@ impl Work {
         let received = tokio::time::timeout(UPLOAD_TIMEOUT, files.receive(connection, &target)).await;
         received.context("the upload took more than an hour")??;
         let exit_code = child.run(connection).await?;
-        Ok(Output::Done { exit_code, image_id: build::image_id(root) })
+        Ok(Output::Done { exit_code, image_id: build::image_id(root)? })
     }
 
     /// What a build for `cox deploy` may use and reach, as the controller decides it for an App.
@@ -229,7 +229,7 @@ impl Work {
 fn private_directory(parent: &Path) -> Result<TempDir> {
     let create =
         || tempfile::Builder::new().prefix("cox-").permissions(Permissions::from_mode(0o700)).tempdir_in(parent);
-    let created = fs::create_dir_all(parent).and_then(|()| create());
+    let created = util::fs::create_dir_all(parent).and_then(|()| create());
     created.with_context(|| format!("create a directory in {}", parent.display()))
 }
 

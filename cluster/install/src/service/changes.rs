@@ -2,7 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -85,7 +85,7 @@ fn read(path: &Path) -> std::io::Result<Option<Content>> {
 
 fn write(path: &Path, content: &Content) -> Result<()> {
     let dir = path.parent().context("it has no directory")?;
-    fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
+    util::fs::create_dir_all_with_mode(dir, 0o755)?;
     // The temporary name starts with a dot, so neither systemd nor cox reads the file early.
     let staged = Replace::private(Temporary::Random(".tmp"), Durability::FileAndDirectory).stage(path)?;
     staged.file().write_all(&content.bytes)?;

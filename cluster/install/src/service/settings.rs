@@ -93,7 +93,7 @@ pub fn prepare(mode: Mode, words: &[OsString], starts: bool) -> Result<Prepared>
         given.insert(TOKEN_FILE.to_owned(), Setting { values: vec![TOKEN_PATH.to_owned()], source: Source::Flag });
     }
     installed.extend(given.clone());
-    if mode == Mode::Server && token.is_none() && stored.has_joined() && !stored.layout.is_agent() {
+    if mode == Mode::Server && token.is_none() && stored.has_joined()? && !stored.layout.is_agent()? {
         // A server has the cluster's keys, and never needs a token again.
         installed.retain(|name, _| name != TOKEN_FILE);
     }

@@ -1,6 +1,5 @@
 //! Calls `systemctl` and `journalctl` for the unit `cox.service`.
 
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
@@ -8,8 +7,8 @@ use anyhow::{Context as _, Result, bail};
 const UNIT: &str = "cox.service";
 
 /// Whether systemd is the running service manager, as in sd_booted(3).
-pub fn is_booted() -> bool {
-    Path::new("/run/systemd/system").is_dir()
+pub fn is_booted() -> Result<bool> {
+    Ok(util::fs::is_dir("/run/systemd/system")?)
 }
 
 #[derive(Clone, Copy)]
@@ -19,11 +18,16 @@ pub struct State {
 }
 
 impl State {
-    pub fn read() -> Self {
+    pub fn read() -> Result<Self> {
+        let query = |verb| {
+            let output = Command::new("systemctl").args([verb, UNIT]).stdin(Stdio::null()).output();
+            util::fs::optional(output).context("cannot run systemctl")
+        };
         // A service that is still waiting for its server or for a quorum is `activating`.
-        let state = Command::new("systemctl").args(["is-active", UNIT]).stdin(Stdio::null()).output();
-        let is_active = state.is_ok_and(|output| matches!(output.stdout.trim_ascii(), b"active" | b"activating"));
-        Self { is_active: is_booted() && is_active, is_enabled: systemctl("is-enabled").is_ok() }
+        let is_active = is_booted()?
+            && query("is-active")?
+                .is_some_and(|output| matches!(output.stdout.trim_ascii(), b"active" | b"activating"));
+        Ok(Self { is_active, is_enabled: query("is-enabled")?.is_some_and(|output| output.status.success()) })
     }
 }
 
@@ -34,7 +38,7 @@ pub fn systemctl(verb: &str) -> Result<()> {
 
 /// Makes a running systemd read the unit files again.
 pub fn reload() -> Result<()> {
-    if is_booted() { run("systemctl", &["daemon-reload"]).map(drop) } else { Ok(()) }
+    if is_booted()? { run("systemctl", &["daemon-reload"]).map(drop) } else { Ok(()) }
 }
 
 /// The last lines that the service logged since a time, if there are any.

@@ -1,6 +1,5 @@
 //! The service's unit files: the unit of the packages, and a drop-in that sets its command.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
@@ -23,27 +22,36 @@ const PACKAGE_UNITS: [&str; 3] = [
 /// The first line of the files that `cox install` owns.
 const MARK: &str = "# Written by `cox install`, which overwrites it. Make changes with `systemctl edit cox`.\n";
 
-fn is_ours(path: &Path) -> bool {
-    fs::read_to_string(path).is_ok_and(|text| text.starts_with(MARK))
+fn is_ours(path: &Path) -> Result<bool> {
+    Ok(read(path)?.starts_with(MARK))
 }
 
-fn has_package_unit() -> bool {
-    PACKAGE_UNITS.iter().any(|path| Path::new(path).exists())
+/// An absent file is empty.
+fn read(path: &Path) -> Result<String> {
+    Ok(String::from_utf8_lossy(&util::fs::read(path)?.unwrap_or_default()).into_owned())
+}
+
+fn has_package_unit() -> Result<bool> {
+    PACKAGE_UNITS.iter().try_fold(false, |found, path| Ok(found || util::fs::exists(path)?))
 }
 
 /// Whether the service has a unit file.
-pub fn exists() -> bool {
-    Path::new(UNIT).exists() || has_package_unit()
+pub fn exists() -> Result<bool> {
+    Ok(util::fs::exists(UNIT)? || has_package_unit()?)
 }
 
 /// The unit files that `cox install` wrote.
-pub fn installed_files() -> Vec<&'static str> {
-    [UNIT, DROP_IN].into_iter().filter(|path| is_ours(Path::new(path))).collect()
+pub fn installed_files() -> Result<Vec<&'static str>> {
+    let mut files = Vec::new();
+    for path in [UNIT, DROP_IN] {
+        files.extend(is_ours(Path::new(path))?.then_some(path));
+    }
+    Ok(files)
 }
 
 /// The command that `cox install` gave the service.
-pub fn installed_mode() -> Option<Mode> {
-    mode_in(&fs::read_to_string(DROP_IN).ok()?)
+pub fn installed_mode() -> Result<Option<Mode>> {
+    Ok(mode_in(&read(Path::new(DROP_IN))?))
 }
 
 fn mode_in(drop_in: &str) -> Option<Mode> {
@@ -66,8 +74,8 @@ pub fn add_to(changes: &mut Changes, mode: Mode) -> Result<()> {
             program.display()
         );
     };
-    let is_operators = fs::symlink_metadata(UNIT).is_ok() && !is_ours(Path::new(UNIT));
-    if !is_operators && has_package_unit() {
+    let is_operators = util::fs::symlink_metadata(UNIT)?.is_some() && !is_ours(Path::new(UNIT))?;
+    if !is_operators && has_package_unit()? {
         // Ours would hide the package's, and with it the changes of later versions.
         changes.remove(UNIT);
     } else if !is_operators {
@@ -79,10 +87,13 @@ pub fn add_to(changes: &mut Changes, mode: Mode) -> Result<()> {
 
 /// The drop-in would replace the flags in the operator's unit, or be replaced by the operator's drop-in.
 fn refuse_other_command() -> Result<()> {
-    let drop_ins = fs::read_dir(DROP_IN_DIR).into_iter().flatten().flatten().map(|entry| entry.path());
+    let drop_ins = util::fs::list(DROP_IN_DIR)?.into_iter().map(|entry| entry.path);
     let drop_ins = drop_ins.filter(|path| path.extension().is_some_and(|extension| extension == "conf"));
-    for path in drop_ins.chain([PathBuf::from(UNIT)]).filter(|path| !is_ours(path)) {
-        let text = fs::read_to_string(&path).unwrap_or_default();
+    for path in drop_ins.chain([PathBuf::from(UNIT)]) {
+        let text = read(&path)?;
+        if text.starts_with(MARK) {
+            continue;
+        }
         let mut commands = text.lines().filter_map(|line| line.trim().strip_prefix("ExecStart="));
         if commands.any(|command| path != Path::new(UNIT) || command.split_whitespace().count() > 2) {
             bail!(
