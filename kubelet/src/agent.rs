@@ -68,6 +68,9 @@ pub struct Agent {
 
 impl Agent {
     /// Puts the parts together; nothing is started yet but the recorder's task.
+    ///
+    /// # Errors
+    /// The records of CSI volumes or devices cannot be read.
     pub fn new(
         config: Config,
         client: kube::Client,
@@ -75,7 +78,7 @@ impl Agent {
         machine: Machine,
         cgroups: Cgroups,
         plugins: Plugins,
-    ) -> Arc<Self> {
+    ) -> std::io::Result<Arc<Self>> {
         let pods = Arc::new(Registry::default());
         let notify = {
             let pods = pods.clone();
@@ -92,14 +95,14 @@ impl Agent {
             timeout: config.patience,
             node: node.subscribe(),
             retry_pod: notify.clone(),
-        });
+        })?;
         let pod_certificates = PodCertificates::new(pod_certificates::Host {
             client: client.clone(),
             recorder: recorder.clone(),
             node: node.subscribe(),
             notify: notify.clone(),
         });
-        Arc::new(Self {
+        Ok(Arc::new(Self {
             recorder,
             pod_certificates,
             csi,
@@ -119,7 +122,7 @@ impl Agent {
             latencies,
             volume_stats: stats::Cache::default(),
             disk_io: DiskIo::default(),
-            devices: kubelet_devices::Manager::new(&config.root_dir.join("device-checkpoint"), &machine.boot_id),
+            devices: kubelet_devices::Manager::new(&config.root_dir.join("device-checkpoint"), &machine.boot_id)?,
             probes: Results::default(),
             node,
             node_changed: tokio::sync::Notify::new(),
@@ -128,7 +131,7 @@ impl Agent {
             config,
             client,
             runtime,
-        })
+        }))
     }
 
     /// Whether the API last showed the node as Ready.

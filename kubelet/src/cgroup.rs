@@ -237,7 +237,8 @@ impl Cgroups {
     /// Whether the kernel has a file for groups of Pods.
     fn has(&self, file: &str) -> bool {
         let kubepods = self.layout.directories(&self.below_root("kubepods"));
-        kubepods.iter().any(|directory| directory.join(file).exists())
+        // After an error the limit is kept, since a failed write is retried and a missing limit is not noticed.
+        kubepods.iter().any(|directory| util::fs::exists(directory.join(file)).unwrap_or(true))
     }
 
     /// Removes a cgroup and those below it; processes that are still in it are killed. Blocks.
@@ -254,20 +255,20 @@ impl Cgroups {
     }
 
     /// UIDs of Pods that have a cgroup, with the cgroup's name.
-    pub fn pods(&self) -> Vec<(String, String)> {
+    pub fn pods(&self) -> io::Result<Vec<(String, String)>> {
         let mut found = BTreeMap::new();
         for class in ["kubepods", "kubepods/burstable", "kubepods/besteffort"] {
             let name = self.below_root(class);
             let directories = self.layout.directories(&name);
-            for entry in directories.iter().filter_map(|d| fs::read_dir(d).ok()).flatten().flatten() {
-                let file = entry.file_name().to_string_lossy().into_owned();
+            for entry in directories.iter().map(util::fs::list).collect::<io::Result<Vec<_>>>()?.concat() {
+                let file = entry.name.to_string_lossy().into_owned();
                 let part = systemd::last_part(&file).unwrap_or_else(|| file.clone());
                 if let Some(uid) = part.strip_prefix("pod").filter(|u| !u.is_empty()) {
                     found.insert(uid.to_owned(), format!("{name}/{file}"));
                 }
             }
         }
-        found.into_iter().collect()
+        Ok(found.into_iter().collect())
     }
 }
 
@@ -315,7 +316,7 @@ mod tests {
         cgroups.ensure("/cox-1/kubepods/burstable", &Resources::default()).unwrap();
         cgroups.weigh_burstable(1792).unwrap();
         assert_eq!(read("cpu/cox-1/kubepods/burstable/cpu.shares"), "1792");
-        assert_eq!(cgroups.pods(), [("u".to_owned(), "/cox-1/kubepods/podu".to_owned())]);
+        assert_eq!(cgroups.pods().unwrap(), [("u".to_owned(), "/cox-1/kubepods/podu".to_owned())]);
         assert!(cgroups.container_files(false).is_empty());
     }
 
@@ -331,7 +332,7 @@ mod tests {
         cgroups.ensure("/cox-1/kubepods/podu", &resources()).unwrap();
         let read = |path: &str| fs::read_to_string(dir.path().join("cox-1/kubepods/podu").join(path)).unwrap();
         assert_eq!((read("cpu.weight"), read("cpu.max")), ("39".to_owned(), "50000 100000".to_owned()));
-        assert_eq!(cgroups.pods(), [("u".to_owned(), "/cox-1/kubepods/podu".to_owned())]);
+        assert_eq!(cgroups.pods().unwrap(), [("u".to_owned(), "/cox-1/kubepods/podu".to_owned())]);
         cgroups.ensure("/cox-1/kubepods/burstable", &Resources::default()).unwrap();
         cgroups.weigh_burstable(1024).unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("cox-1/kubepods/burstable/cpu.weight")).unwrap(), "39");

@@ -21,13 +21,15 @@ pub fn start(agent: Arc<Agent>) -> impl Future<Output = ()> {
     let sockets = Sockets::bind(&agent.config.root_dir);
     async move {
         let serving = async {
-            let listing = Arc::clone(&agent);
-            match sockets {
-                Ok(sockets) => {
-                    task::boxed(sockets.serve(Arc::clone(&agent.devices), Arc::new(move || pods(&listing)))).await
+            let (listing, mut bound, mut backoff) = (Arc::clone(&agent), sockets, client::Backoff::default());
+            let sockets = loop {
+                if let Some(sockets) = agent.config.failures.track("serve device plugins", bound) {
+                    break sockets;
                 }
-                Err(error) => warn(&agent, format!("device plugins cannot register: {error}")),
-            }
+                tokio::time::sleep(backoff.wait()).await;
+                bound = Sockets::bind(&agent.config.root_dir);
+            };
+            task::boxed(sockets.serve(Arc::clone(&agent.devices), Arc::new(move || pods(&listing)))).await;
         };
         futures::future::join(serving, follow(&agent)).await;
     }

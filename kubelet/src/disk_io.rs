@@ -106,7 +106,7 @@ pub fn device_path(device: &str) -> String {
 fn disk_of(directory: &Path) -> Option<String> {
     let device = fs::metadata(directory).ok()?.dev();
     let sysfs = fs::canonicalize(format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device))).ok()?;
-    let disk = if sysfs.join("partition").exists() { sysfs.parent()? } else { &sysfs };
+    let disk = if util::fs::exists(sysfs.join("partition")).ok()? { sysfs.parent()? } else { &sysfs };
     Some(read(disk, "dev").trim().to_owned())
 }
 

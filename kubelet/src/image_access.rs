@@ -97,7 +97,7 @@ impl Records {
         let _alone = self.pulls.lock();
         let Some(record) = read(&self.pulled(id))? else {
             // One that nobody had pulled was brought by whoever owns the node; one whose pull was cut short was not.
-            return Ok(!self.pulling(image).exists());
+            return Ok(!util::fs::exists(self.pulling(image))?);
         };
         let Some(known) = record.credential_mapping.get(repository(image)) else { return Ok(false) };
         let is_known = |source: &Source| match source {
@@ -252,7 +252,7 @@ fn remove(path: &Path) -> io::Result<()> {
 
 fn write(path: &Path, text: &[u8], durability: Durability) -> io::Result<()> {
     if let Some(dir) = path.parent() {
-        fs::create_dir_all(dir)?;
+        util::fs::create_dir_all(dir)?;
     }
     Replace::with_umask(Temporary::Reused(path.with_extension("new")), durability).write(path, text)
 }

@@ -23,6 +23,9 @@ pub use pulls::with_space;
 
 /// How often it is looked for what is in use, and how full the disk is.
 const PERIOD: Duration = Duration::from_secs(300);
+/// After this many failures in a row, eviction no longer waits for unused images to be removed.
+const MAX_FAILED_LOOKS: u32 = 3;
+const WORK: &str = "find the unused images";
 const MAX_NOTED_PULLS: usize = 1000;
 
 /// When images are removed.
@@ -134,6 +137,8 @@ pub struct Collector {
     looked: Option<Instant>,
     /// Whether the last periodic collection freed too little.
     has_failed: bool,
+    /// How often in a row the images in use could not be found out.
+    failed_looks: u32,
 }
 
 /// The images to remove, the longest unused first, until so many bytes are freed.
@@ -172,11 +177,12 @@ impl Collector {
     /// Removes what the disk has no room for, when it is time to look again.
     pub async fn collect(&mut self, agent: &Agent) {
         if agent.config.image_gc.is_off() {
+            agent.config.failures.clear(WORK);
             return;
         }
         let now = Instant::now();
         let began = *self.began.get_or_insert(now);
-        let is_early = self.looked.is_some_and(|looked| now.duration_since(looked) < PERIOD);
+        let is_early = self.failed_looks == 0 && self.looked.is_some_and(|looked| now.duration_since(looked) < PERIOD);
         if is_early || !self.look(agent, now, Disk::Normal).await {
             return;
         }
@@ -223,14 +229,16 @@ impl Collector {
         freed + self.remove(agent, choose(&self.images, now, policy, bytes.saturating_sub(freed)), "space").await
     }
 
-    /// Removes all that is unused, for the disk is short.
-    pub async fn free_all(&mut self, agent: &Agent) {
+    /// Removes all that is unused, for the disk is short. Returns false if it failed, and is worth a retry before a Pod
+    /// is evicted.
+    pub async fn free_all(&mut self, agent: &Agent) -> bool {
         let now = Instant::now();
         if self.look(agent, now, Disk::UnderPressure).await {
             self.remove(agent, choose(&self.images, now, &agent.config.image_gc, u64::MAX), "space").await;
         }
         // Losing the build cache is better than evicting a Pod.
         collect_layers(agent, true).await;
+        !(1..=MAX_FAILED_LOOKS).contains(&self.failed_looks)
     }
 
     /// Notes which images there are, and which are in use.
@@ -238,10 +246,10 @@ impl Collector {
         let listed = time::now();
         let pulled = std::mem::take(&mut *agent.evictions.images.pulled.lock());
         self.note_pulls(pulled);
-        let found =
-            async { Ok::<_, kubelet_runtime::cri::Error>((agent.runtime.list_images().await?, used(agent).await?)) };
-        match found.await {
-            Ok((images, mut used)) => {
+        let found = async { anyhow::Ok((agent.runtime.list_images().await?, used(agent).await?)) };
+        match agent.config.failures.track(WORK, found.await) {
+            Some((images, mut used)) => {
+                self.failed_looks = 0;
                 let is_kept = |tag: &String| agent.sharing.as_ref().is_none_or(|sharing| sharing.is_kept_for_app(tag));
                 used.extend(images.iter().filter(|image| app_tags(image).any(is_kept)).map(|image| image.id.clone()));
                 used.extend(agent.sharing.iter().flat_map(|sharing| sharing.protected_copies(&images, disk)));
@@ -252,8 +260,8 @@ impl Collector {
                 self.forget_gone(agent).await;
                 true
             }
-            Err(error) => {
-                tracing::warn!(%error, "finding out which images are in use failed");
+            None => {
+                self.failed_looks = self.failed_looks.saturating_add(1);
                 false
             }
         }
@@ -321,7 +329,7 @@ async fn collect_layers(agent: &Agent, with_build_cache: bool) -> u64 {
 }
 
 /// Ids of images that containers run or have run, and of those that the node's Pods ask for.
-async fn used(agent: &Agent) -> Result<BTreeSet<String>, kubelet_runtime::cri::Error> {
+async fn used(agent: &Agent) -> anyhow::Result<BTreeSet<String>> {
     let mut names: BTreeSet<String> =
         agent.runtime.list_containers().await?.into_iter().map(|container| container.image_ref).collect();
     for snapshot in agent.pods.all().into_iter().map(|entry| entry.snapshot()).filter(|snapshot| snapshot.active) {
@@ -331,9 +339,10 @@ async fn used(agent: &Agent) -> Result<BTreeSet<String>, kubelet_runtime::cri::E
         let volumes = spec::spec(pod).volumes.iter().flatten().filter_map(|v| v.image.as_ref()?.reference.clone());
         let asked = containers.filter_map(|container| container.image.clone()).chain(volumes);
         names.extend(asked.filter_map(|name| images::with_tag(&name).ok()));
-        names.extend(images::last_run::image_ids(agent, pod).await);
+        names.extend(images::last_run::image_ids(agent, pod).await?);
     }
-    let mut ids: BTreeSet<String> = agent.sharing.iter().flat_map(|sharing| sharing.originals()).collect();
+    let originals = agent.sharing.as_ref().map(|sharing| sharing.originals()).transpose()?;
+    let mut ids: BTreeSet<String> = originals.into_iter().flatten().collect();
     for name in names.iter().filter(|name| !name.is_empty()) {
         ids.extend(agent.runtime.image_status(name).await?.map(|image| image.id));
     }

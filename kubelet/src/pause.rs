@@ -56,10 +56,11 @@ impl Drop for PausablePod {
 }
 
 /// Resumes the Pods that an earlier process left paused, because it was killed together with its timer.
-pub(crate) fn resume_all(agent: &Agent) {
-    for (_, cgroup) in agent.cgroups.pods().iter().filter(|(_, cgroup)| agent.cgroups.layout().is_frozen(cgroup)) {
-        resume(agent, cgroup);
+pub(crate) fn resume_all(agent: &Agent) -> io::Result<()> {
+    for (_, cgroup) in agent.cgroups.pods()?.iter().filter(|(_, cgroup)| agent.cgroups.layout().is_frozen(cgroup)) {
+        util::fs::optional(agent.cgroups.layout().set_frozen(cgroup, false))?;
     }
+    Ok(())
 }
 
 fn resume(agent: &Agent, cgroup: &str) {

@@ -1,6 +1,5 @@
 //! Finds the errors in the kubelet's settings that depend on the machine, so that the command can fail at once.
 
-use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
@@ -29,7 +28,7 @@ pub fn check(config: &Config, generated: &Path) -> Result<()> {
         tls::certified_key(chain, key).context("tlsPrivateKeyFile is not the key of tlsCertFile")?;
     }
     let logs = &config.pod_log_dir;
-    fs::create_dir_all(logs).with_context(|| format!("create podLogsDir {}", logs.display()))
+    util::fs::create_dir_all(logs).with_context(|| format!("create podLogsDir {}", logs.display()))
 }
 
 #[cfg(test)]
@@ -44,8 +43,8 @@ mod tests {
         let path = |name: &str| dir.path().join(name).display().to_string();
         for name in ["a", "b"] {
             let pair = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
-            fs::write(path(&format!("{name}.crt")), pair.cert.pem()).unwrap();
-            fs::write(path(&format!("{name}.key")), pair.signing_key.serialize_pem()).unwrap();
+            std::fs::write(path(&format!("{name}.crt")), pair.cert.pem()).unwrap();
+            std::fs::write(path(&format!("{name}.key")), pair.signing_key.serialize_pem()).unwrap();
         }
         let pair = |certificate, key| {
             vec![format!("tls-cert-file={}", path(certificate)), format!("tls-private-key-file={}", path(key))]

@@ -55,9 +55,9 @@ async fn work(
     }
     let cgroups = Cgroups::detect(&config.cgroup_root, driver).context("finding the control groups")?;
     let plugins = Plugins::new(config.credential_plugins.clone());
-    let agent = Agent::new(config, client, runtime, machine, cgroups, plugins);
+    let agent = Agent::new(config, client, runtime, machine, cgroups, plugins).context("read the kubelet's state")?;
     agent.cgroups.ensure_roots().context("creating the Pod cgroups")?;
-    crate::pause::resume_all(&agent);
+    crate::pause::resume_all(&agent).context("resume the paused Pods")?;
     let is_bound = bound(&agent);
     agent.images.settle(&*agent.runtime).await;
     let name = agent.config.node_name.clone();
@@ -136,14 +136,14 @@ async fn work(
     }
     let (listed, static_pods) = tokio::sync::mpsc::channel(1);
     if let Some(path) = agent.config.static_pod_dir.clone() {
-        tasks.spawn(task::boxed(sources::files(path, name.clone(), listed.clone())));
+        tasks.spawn(task::boxed(sources::files(path, name.clone(), listed.clone(), agent.config.failures.clone())));
     }
     if let Some(url) = agent.config.static_pod_url.clone() {
         tasks.spawn(task::boxed(sources::server(url, name, listed)));
     }
     let manager = Manager::new(agent.clone(), cancel.clone());
     let outcome = tokio::select! {
-        () = manager.run(static_pods) => Ok(()),
+        outcome = manager.run(static_pods) => outcome,
         failed = first_failure(&mut tasks) => Err(failed),
     };
     tasks.shutdown().await;
@@ -230,7 +230,7 @@ fn prepare(config: &Config) -> anyhow::Result<()> {
     let links = config.container_links().map(|dir| (dir, 0o755));
     let own = [(config.root_dir.clone(), 0o700), (config.pods_dir(), 0o750), (config.pod_log_dir.clone(), 0o755)];
     for (dir, mode) in own.into_iter().chain(links).chain(plugins) {
-        fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
+        util::fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
         fs::set_permissions(&dir, fs::Permissions::from_mode(mode))
             .with_context(|| format!("setting the mode of {}", dir.display()))?;
     }

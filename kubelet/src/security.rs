@@ -11,8 +11,13 @@ use crate::spec;
 
 /// The CPUs' counters of thermal events, a side channel between containers. Few virtual machines have them.
 static THERMAL_PATHS: LazyLock<Vec<String>> = LazyLock::new(|| {
-    let cpus = std::fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
-    let paths = cpus.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
+    // After an error, mask what may exist. The runtime skips a path that does not.
+    let dir = Path::new("/sys/devices/system/cpu");
+    let cpus: Vec<_> = match util::fs::list(dir) {
+        Ok(entries) => entries.into_iter().map(|entry| entry.path).collect(),
+        Err(_) => (0..libc::CPU_SETSIZE).map(|number| dir.join(format!("cpu{number}"))).collect(),
+    };
+    let paths = cpus.iter().map(|cpu| cpu.join("thermal_throttle")).filter(|it| util::fs::exists(it).unwrap_or(true));
     paths.map(|path| path.to_string_lossy().into_owned()).collect()
 });
 

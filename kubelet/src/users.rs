@@ -141,7 +141,7 @@ fn recorded(pods: &Path) -> io::Result<BTreeMap<String, u32>> {
 
 /// On disk before the Pod has files of these ids.
 fn record(pod: &Path, host_id: u32) -> io::Result<()> {
-    fs::create_dir_all(pod)?;
+    util::fs::create_dir_all(pod)?;
     let mappings = vec![Mapping { host_id, container_id: 0, length: LENGTH }];
     let text = serde_json::to_vec(&Record { uid_mappings: mappings.clone(), gid_mappings: mappings })?;
     Replace::with_umask(Temporary::Reused(pod.join(".userns")), Durability::File).write(&pod.join(FILE), &text)

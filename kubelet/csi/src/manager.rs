@@ -74,8 +74,11 @@ pub struct Manager {
 
 impl Manager {
     /// Reads what an earlier process has staged and published. Blocks.
-    pub fn new(host: Host) -> Arc<Self> {
-        let found = records::load(&host.root.real);
+    ///
+    /// # Errors
+    /// A record cannot be read. Its volume could otherwise be detached while a Pod uses it.
+    pub fn new(host: Host) -> std::io::Result<Arc<Self>> {
+        let found = records::load(&host.root.real)?;
         let manager = Self {
             host,
             drivers: Mutex::default(),
@@ -100,7 +103,7 @@ impl Manager {
                 }
             });
         }
-        Arc::new(manager)
+        Ok(Arc::new(manager))
     }
 
     /// Registers plugins and maintains the Node and CSINode until it is dropped. `others` handle other types of plugin.

@@ -1,6 +1,6 @@
 //! Where volumes are staged and published, as upstream lays them out.
 
-use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -37,9 +37,10 @@ impl RootDir {
     }
 
     /// Whether programs on the host find the real directory at the public path.
-    pub fn is_mounted(&self) -> bool {
-        let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-        identity(&self.real).is_some_and(|real| Some(real) == identity(&self.public))
+    pub(crate) fn is_mounted(&self) -> io::Result<bool> {
+        let identity = |path: &Path| util::fs::metadata(path).map(|file| file.map(|file| (file.dev(), file.ino())));
+        let public = identity(&self.public)?;
+        Ok(public.is_some() && public == identity(&self.real)?)
     }
 
     /// A relative path as it is passed to a driver.

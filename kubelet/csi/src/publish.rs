@@ -300,15 +300,19 @@ impl Operation<'_> {
         let link = spec.is_block.then(|| paths::device_link(plan::uid(self.request.pod), &spec.escaped_name()));
         let (path, driver) = (root.real.join(&self.target.path), self.volume.driver.clone());
         let work = move |real: &std::path::Path| {
+            let text = |error: std::io::Error| error.to_string();
             // The Pod would otherwise write to an empty directory on the node's own disk.
-            if !root.is_mounted() && !path.exists() {
+            if !root.is_mounted().map_err(text)? && !util::fs::exists(&path).map_err(text)? {
                 let public = root.public.display();
                 return Err(format!(
                     "CSI driver {driver} published the volume in the host's {public}, which is not this kubelet's; \
                      give both another directory with --kubelet-arg root-dir=DIR"
                 ));
             }
-            let Some(link) = link.map(|link| real.join(link)).filter(|link| !link.is_symlink()) else { return Ok(()) };
+            let Some(link) = link.map(|link| real.join(link)) else { return Ok(()) };
+            if util::fs::symlink_metadata(&link).map_err(text)?.is_some_and(|found| found.is_symlink()) {
+                return Ok(());
+            }
             records::create_parent(&link)?;
             std::os::unix::fs::symlink(&path, &link).map_err(|error| format!("create {}: {error}", link.display()))
         };

@@ -77,8 +77,8 @@ impl Record {
         written.map_err(|error| format!("write {}: {error}", file.display()))
     }
 
-    fn read(file: &Path) -> Option<Self> {
-        let parsed = serde_json::from_slice(&fs::read(file).ok()?);
+    fn parse(file: &Path, bytes: &[u8]) -> Option<Self> {
+        let parsed = serde_json::from_slice(bytes);
         let stored: Stored =
             parsed.inspect_err(|error| tracing::warn!(file = %file.display(), %error, "invalid volume record")).ok()?;
         Some(Self {
@@ -101,7 +101,7 @@ pub(crate) fn create_parent(path: &Path) -> Result<(), String> {
 }
 
 pub(crate) fn create_directory(path: &Path) -> Result<(), String> {
-    fs::create_dir_all(path).map_err(|error| format!("create {}: {error}", path.display()))
+    util::fs::create_dir_all(path).map_err(|error| format!("create {}: {error}", path.display()))
 }
 
 /// Removes a target that the driver has released, and then its record. Nothing is removed recursively.
@@ -139,27 +139,34 @@ pub(crate) fn remove(root: &Path, target: &Target) -> Result<(), String> {
 }
 
 /// Reads all records. It does not look into any mount, which might hang.
-pub(crate) fn load(root: &Path) -> Vec<Found> {
+pub(crate) fn load(root: &Path) -> io::Result<Vec<Found>> {
     let mut found = Vec::new();
-    let mut read = |directory: PathBuf, is_block: bool, pod_uid: Option<String>| {
-        found.extend(Record::read(&directory.join(paths::RECORD)).map(|record| Found { record, is_block, pod_uid }));
+    let mut read = |directory: PathBuf, is_block: bool, pod_uid: Option<String>| -> io::Result<()> {
+        let file = directory.join(paths::RECORD);
+        let record = util::fs::read(&file)?.and_then(|bytes| Record::parse(&file, &bytes));
+        found.extend(record.map(|record| Found { record, is_block, pod_uid }));
+        Ok(())
     };
-    for pod in entries(&root.join("pods")) {
+    for pod in entries(&root.join("pods"))? {
         let uid = pod.file_name().map(|name| name.to_string_lossy().into_owned());
         for (directory, is_block) in [(paths::POD_VOLUMES, false), (paths::POD_BLOCK_RECORDS, true)] {
-            entries(&pod.join(directory)).into_iter().for_each(|volume| read(volume, is_block, uid.clone()));
+            entries(&pod.join(directory))?.into_iter().try_for_each(|volume| read(volume, is_block, uid.clone()))?;
         }
     }
     let block = root.join(paths::BLOCK_PLUGIN);
-    for driver in entries(&root.join(paths::PLUGIN)).into_iter().filter(|driver| *driver != block) {
-        entries(&driver).into_iter().for_each(|volume| read(volume, false, None));
+    for driver in entries(&root.join(paths::PLUGIN))?.into_iter().filter(|driver| *driver != block) {
+        entries(&driver)?.into_iter().try_for_each(|volume| read(volume, false, None))?;
     }
-    entries(&block).into_iter().for_each(|volume| read(volume.join("data"), true, None));
-    found
+    entries(&block)?.into_iter().try_for_each(|volume| read(volume.join("data"), true, None))?;
+    Ok(found)
 }
 
-fn entries(directory: &Path) -> Vec<PathBuf> {
-    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+/// A stray file has no entries.
+fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    match util::fs::list(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(Vec::new()),
+        listed => Ok(listed?.into_iter().map(|entry| entry.path).collect()),
+    }
 }
 
 #[cfg(test)]
@@ -180,9 +187,12 @@ mod tests {
             let staging = || Target::staging("d", "h", "pv", is_block);
             let target = pod_uid.map_or_else(staging, |uid| Target::publish(uid, "pv", is_block));
             record().write(root.path(), &target).unwrap();
-            assert_eq!(load(root.path()), [Found { record: record(), is_block, pod_uid: pod_uid.map(str::to_owned) }]);
+            assert_eq!(
+                load(root.path()).unwrap(),
+                [Found { record: record(), is_block, pod_uid: pod_uid.map(str::to_owned) }]
+            );
             remove(root.path(), &target).unwrap();
-            assert_eq!(load(root.path()), []);
+            assert_eq!(load(root.path()).unwrap(), []);
         }
         assert!(!root.path().join(paths::BLOCK_PLUGIN).join("pv").exists());
     }
@@ -195,6 +205,16 @@ mod tests {
         create_parent(&data).unwrap();
         fs::write(&data, "kept").unwrap();
         assert!(remove(root.path(), &target).unwrap_err().ends_with("mount still holds files"));
-        assert!(data.exists() && load(root.path()).len() == 1);
+        assert!(data.exists() && load(root.path()).unwrap().len() == 1);
+    }
+
+    #[test]
+    fn an_unreadable_record_is_an_error_and_a_stray_file_is_not() {
+        let root = tempfile::tempdir().unwrap();
+        create_directory(&root.path().join("pods")).unwrap();
+        fs::write(root.path().join("pods/stray"), "").unwrap();
+        assert_eq!(load(root.path()).unwrap(), []);
+        create_directory(&root.path().join(Target::publish("u", "pv", false).record)).unwrap();
+        assert!(load(root.path()).is_err());
     }
 }

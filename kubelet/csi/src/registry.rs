@@ -1,10 +1,10 @@
 //! Plugin registration: each socket in `plugins_registry` is asked what it is, and handed to the handler of that type.
 
-use std::fs;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use futures::future::BoxFuture;
 use kubelet_runtime::inotify::{AddWatchFlags, Watch};
@@ -48,11 +48,17 @@ pub async fn run(directory: &Path, handlers: Handlers) {
     let watch = Watch::new().inspect_err(|error| tracing::warn!(%error, "cannot watch for plugins; polling")).ok();
     let mut running: Vec<(Socket, DropGuard)> = Vec::new();
     loop {
-        let mut is_watched = fs::create_dir_all(directory).is_ok();
+        let mut is_watched = util::fs::create_dir_all(directory).is_ok();
         let changes = AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE;
-        let sockets = scan(directory, &mut |directory| {
+        let scanned = scan(directory, &mut |directory| {
             is_watched &= watch.as_ref().is_some_and(|watch| watch.add(directory, changes).is_ok());
         });
+        // The plugins stay registered while it is unknown whether their sockets are there.
+        let Ok(sockets) = scanned.inspect_err(|error| (handlers.report)(format!("Cannot look for plugins: {error}")))
+        else {
+            sleep(POLL_INTERVAL).await;
+            continue;
+        };
         running.retain(|(socket, _)| sockets.contains(socket));
         for socket in sockets {
             if running.iter().all(|(known, _)| *known != socket) {
@@ -69,24 +75,31 @@ pub async fn run(directory: &Path, handlers: Handlers) {
 }
 
 /// The sockets below a directory, except hidden ones. `enter` sees each directory before it is read.
-fn scan(directory: &Path, enter: &mut dyn FnMut(&Path)) -> Vec<Socket> {
+#[expect(clippy::disallowed_methods, reason = "plugins decide how many entries there are")]
+fn scan(directory: &Path, enter: &mut dyn FnMut(&Path)) -> io::Result<Vec<Socket>> {
     let (mut sockets, mut pending, mut budget) = (Vec::new(), vec![(directory.to_owned(), 0)], MAX_ENTRIES);
     while let Some((directory, depth)) = pending.pop() {
         enter(&directory);
-        for entry in fs::read_dir(&directory).into_iter().flatten().flatten().take(budget) {
+        let Some(entries) = util::fs::optional(fs::read_dir(&directory))? else { continue };
+        for entry in entries.take(budget) {
             budget -= 1;
+            let entry = entry?;
             let path = entry.path();
-            match fs::metadata(&path) {
-                _ if entry.file_name().as_encoded_bytes().starts_with(b".") => {}
-                Ok(file) if file.is_dir() && depth < MAX_DEPTH => pending.push((path, depth + 1)),
-                Ok(file) if file.file_type().is_socket() => {
+            if entry.file_name().as_encoded_bytes().starts_with(b".") {
+                continue;
+            }
+            match util::fs::metadata(&path) {
+                Ok(Some(file)) if file.is_dir() && depth < MAX_DEPTH => pending.push((path, depth + 1)),
+                Ok(Some(file)) if file.file_type().is_socket() => {
                     sockets.push(Socket { path, inode: file.ino(), modified: (file.mtime(), file.mtime_nsec()) });
                 }
+                // One plugin's broken link must not keep the others out.
+                Err(error) if !entry.file_type()?.is_symlink() => return Err(error),
                 _ => {}
             }
         }
     }
-    sockets
+    Ok(sockets)
 }
 
 async fn serve(socket: PathBuf, handlers: Arc<Handlers>) {
@@ -141,7 +154,7 @@ mod tests {
         fs::write(at("file.sock"), "").unwrap();
         let _listeners = ["a.sock", ".hidden.sock", "inner/b.sock"].map(|name| UnixListener::bind(at(name)).unwrap());
         let mut entered = Vec::new();
-        let found = scan(directory.path(), &mut |path| entered.push(path.to_owned()));
+        let found = scan(directory.path(), &mut |path| entered.push(path.to_owned())).unwrap();
         let paths: Vec<_> = found.into_iter().map(|socket| socket.path).collect();
         assert_eq!(paths, [at("a.sock"), at("inner/b.sock")]);
         assert_eq!(entered, [directory.path().to_owned(), at("inner")]);

@@ -57,8 +57,11 @@ impl Inner {
 }
 
 impl Manager {
-    /// Reads the checkpoint, if there is one. An unreadable one is reported by [`Self::changed`].
-    pub fn new(checkpoint: &Path, boot_id: &str) -> Arc<Self> {
+    /// Reads the checkpoint, if there is one. A damaged one is reported by [`Self::changed`].
+    ///
+    /// # Errors
+    /// The file cannot be read. Devices that are in use could otherwise be given to a second Pod.
+    pub fn new(checkpoint: &Path, boot_id: &str) -> io::Result<Arc<Self>> {
         let manager = Self {
             checkpoint: checkpoint.to_owned(),
             boot_id: boot_id.to_owned(),
@@ -67,19 +70,19 @@ impl Manager {
             saved: Mutex::default(),
             changed: Notify::new(),
         };
-        match std::fs::read(checkpoint).and_then(|bytes| State::decode(&*bytes).map_err(io::Error::other)) {
-            Ok(state) => {
+        match util::fs::read(checkpoint)?.map(|bytes| State::decode(&*bytes)) {
+            Some(Ok(state)) => {
                 // An unchanged state is not written again, so containers also restart on a full disk.
                 *manager.saved.lock() = state.encode_to_vec();
                 manager.inner.lock().state = state;
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => manager.warn(format!(
+            None => {}
+            Some(Err(error)) => manager.warn(format!(
                 "cannot read {}: {error}; recreate the Pods that use devices on this node",
                 checkpoint.display()
             )),
         }
-        Arc::new(manager)
+        Ok(Arc::new(manager))
     }
 
     /// Waits for a change. For one caller at a time.

@@ -1,10 +1,10 @@
 //! The kubelet's two sockets: `device-plugins/kubelet.sock` and `pod-resources/kubelet.sock`.
 
 use std::convert::Infallible;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -66,11 +66,10 @@ impl Sockets {
 /// Removes the sockets in a directory, and binds the kubelet's.
 fn listen(directory: &Path) -> io::Result<UnixListener> {
     let bind = || {
-        DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
-        let entries: Vec<_> = fs::read_dir(directory)?.flatten().collect();
-        for entry in entries.iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_socket())) {
+        util::fs::create_dir_all_with_mode(directory, 0o750)?;
+        for entry in util::fs::list(directory)?.iter().filter(|entry| entry.kind.is_socket()) {
             // A plugin may remove its own at the same time. If the kubelet's stays, binding fails.
-            drop(fs::remove_file(entry.path()));
+            drop(fs::remove_file(&entry.path));
         }
         // A socket's path may have only 107 bytes.
         let opened = File::open(directory)?;

@@ -33,7 +33,7 @@ pub fn drop_ins(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     entries.sort();
     let mut found = Vec::new();
     for path in entries {
-        if path.is_dir() {
+        if util::fs::is_dir(&path).map_err(failed)? {
             found.extend(drop_ins(&path)?);
         } else if path.extension().is_some_and(|extension| extension == "conf") {
             found.push(path);

@@ -1,7 +1,7 @@
 //! The runtime's configuration of one container: its environment, security context, resources and log.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -54,7 +54,7 @@ pub async fn config(agent: &Agent, start: &Start) -> Result<ContainerConfig, Str
     let logs = agent.config.pod_logs(spec::namespace(pod), spec::name(pod), spec::uid(pod)).join(&container.name);
     let restarts = match start.restarts {
         Some(restarts) => restarts,
-        None => restarts_by_logs(&logs),
+        None => restarts_by_logs(&logs).map_err(|error| error.to_string())?,
     };
     let seccomp_root = agent.config.root_dir.join("seccomp");
     let mut security = security::context(pod, container, user, &seccomp_root);
@@ -140,10 +140,10 @@ async fn env_files(start: &Start) -> Result<BTreeMap<(String, String), EnvFile>,
 }
 
 /// The restart count of a container that the runtime has forgotten: one more than its last log.
-fn restarts_by_logs(dir: &Path) -> u32 {
-    let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.file_name().to_string_lossy().into_owned());
+fn restarts_by_logs(dir: &Path) -> io::Result<u32> {
+    let names = util::fs::list(dir)?.into_iter().map(|entry| entry.name.to_string_lossy().into_owned());
     let last = names.filter_map(|n| n.split('.').next().and_then(|n| n.parse::<u32>().ok())).max();
-    last.map_or(0, |n| n + 1)
+    Ok(last.map_or(0, |n| n + 1))
 }
 
 #[cfg(test)]
@@ -154,10 +154,10 @@ mod tests {
     #[test]
     fn restart_counts_go_on_after_the_runtime_forgot() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(restarts_by_logs(dir.path()), 0);
+        assert_eq!(restarts_by_logs(dir.path()).unwrap(), 0);
         for name in ["0.log", "2.log", "2.log.20260101-000000.gz"] {
-            fs::write(dir.path().join(name), "").unwrap();
+            std::fs::write(dir.path().join(name), "").unwrap();
         }
-        assert_eq!(restarts_by_logs(dir.path()), 3);
+        assert_eq!(restarts_by_logs(dir.path()).unwrap(), 3);
     }
 }

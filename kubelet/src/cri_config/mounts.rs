@@ -33,7 +33,7 @@ pub(super) async fn mounts(
     let node_ip = agent.config.node_ip;
     let can_recurse = agent.handler(&start.handler).recursive_read_only_mounts;
     let work = move || {
-        fs::create_dir_all(&logs)
+        util::fs::create_dir_all(&logs)
             .map_err(|e| format!("create container log directory for container {} failed: {e}", container.name))?;
         let mut mounts = Vec::new();
         for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
@@ -123,7 +123,7 @@ fn hosts_mount(
     text.extend(overrides.node_aliases.iter().map(|alias| format!("{node_ip}\t{alias}\n")));
     let path = pod_dir.join("etc-hosts");
     // Other containers have it mounted, and would find it empty for a moment.
-    if fs::read(&path).ok().as_deref() != Some(text.as_bytes()) {
+    if util::fs::read(&path).map_err(|error| error.to_string())?.as_deref() != Some(text.as_bytes()) {
         write_with_mode(&path, text.as_bytes(), 0o644)?;
     }
     Ok(mount_of(&path, "/etc/hosts"))
@@ -137,7 +137,7 @@ pub fn termination_file(pod_dir: &Path, container: &str, restarts: u32) -> PathB
 fn termination_mount(container: &Container, pod_dir: &Path, restarts: u32) -> Result<Mount, String> {
     let path = termination_file(pod_dir, &container.name, restarts);
     if let Some(dir) = path.parent() {
-        fs::create_dir_all(dir).map_err(|e| format!("making {}: {e}", dir.display()))?;
+        util::fs::create_dir_all(dir).map_err(|e| format!("making {}: {e}", dir.display()))?;
         remove_old_termination_files(dir, restarts);
     }
     write_with_mode(&path, b"", 0o666)?;
@@ -148,10 +148,10 @@ fn termination_mount(container: &Container, pod_dir: &Path, restarts: u32) -> Re
 /// Keeps the files of the two runs before the one that starts. The runtime has no older container.
 fn remove_old_termination_files(dir: &Path, restarts: u32) {
     let Some(oldest) = restarts.checked_sub(2).filter(|oldest| *oldest > 0) else { return };
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        if entry.file_name().to_string_lossy().parse::<u32>().is_ok_and(|attempt| attempt < oldest) {
-            // The next start tries again.
-            drop(fs::remove_file(entry.path()));
+    // After any failure, the next start tries again.
+    for entry in util::fs::list(dir).unwrap_or_default() {
+        if entry.name.to_string_lossy().parse::<u32>().is_ok_and(|attempt| attempt < oldest) {
+            drop(fs::remove_file(entry.path));
         }
     }
 }

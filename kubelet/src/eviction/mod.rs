@@ -189,12 +189,18 @@ async fn relieve(agent: &Agent, threshold: &Threshold, observed: &Observed, guar
     let disk = observe::holds(agent, threshold.signal);
     if resource.is_of_disk() {
         discard_ended(agent).await;
-        if disk.layers {
-            agent.evictions.images.collector.lock().await.free_all(agent).await;
+        if disk.layers && !agent.evictions.images.collector.lock().await.free_all(agent).await {
+            return false;
         }
         let mut disks = observe::observe(agent);
         disks.retain(|signal, _| signal.resource().is_of_disk());
         if !state::is_short(&agent.config.eviction, &disks) {
+            return false;
+        }
+    } else {
+        // If one read of `memory.stat` fails, the page cache counts as used. So a second reading must agree.
+        let again = agent.evictions.step(agent).1;
+        if !again.due.iter().any(|due| due.signal == threshold.signal) {
             return false;
         }
     }

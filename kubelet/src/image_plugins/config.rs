@@ -117,13 +117,14 @@ pub fn read(path: &Path, bin_dir: &Path) -> Result<Vec<Provider>, String> {
 }
 
 fn files(path: &Path) -> Result<BTreeSet<PathBuf>, String> {
-    if !path.is_dir() {
+    let is_dir = |path: &Path| util::fs::is_dir(path).map_err(|error| error.to_string());
+    if !is_dir(path)? {
         return Ok(BTreeSet::from([path.to_owned()]));
     }
     let mut files = BTreeSet::new();
-    for entry in fs::read_dir(path).map_err(|error| error.to_string())? {
-        let file = entry.map_err(|error| error.to_string())?.path();
-        if !file.is_dir() && file.extension().is_some_and(|it| it == "json" || it == "yaml" || it == "yml") {
+    for entry in util::fs::list(path).map_err(|error| error.to_string())? {
+        let file = entry.path;
+        if file.extension().is_some_and(|it| it == "json" || it == "yaml" || it == "yml") && !is_dir(&file)? {
             files.insert(file);
         }
     }

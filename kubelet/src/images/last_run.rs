@@ -4,8 +4,8 @@
 //! The records are synced files in the Pod's directory. So they belong to the Pod's UID, survive a power cut, and do
 //! not depend on where a tag points now.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kubelet_runtime::cri::Image;
@@ -53,9 +53,10 @@ impl<'a> ImageUse<'a> {
     }
 
     /// The image that the container last started with, if the reference is unchanged and the node still has it.
+    /// After an error there is no fallback for this attempt.
     pub async fn last_image(self) -> Option<Image> {
         let path = self.path();
-        let id = match task::spawn_blocking(move || read(&path)).await.ok()? {
+        let id = match task::spawn_blocking(move || read(&path)).await.ok()?.ok()? {
             Some(record) => record.id.filter(|_| record.image == self.requested)?,
             None => self.image_of_last_container()?,
         };
@@ -97,7 +98,7 @@ impl Update {
     pub async fn save(&self) {
         let Self { path, record } = self.clone();
         let write = move || {
-            if read(&path).as_ref() == Some(&record) {
+            if read(&path).is_ok_and(|saved| saved.as_ref() == Some(&record)) {
                 return Ok(());
             }
             files::replace_durably(&path, &serde_json::to_vec(&record)?).inspect_err(|_| invalidate(&path, &record))?;
@@ -110,14 +111,16 @@ impl Update {
 }
 
 /// The IDs in the Pod's records. Garbage collection must keep these images, even if their tags have moved.
-pub async fn image_ids(agent: &Agent, pod: &Pod) -> Vec<String> {
+pub async fn image_ids(agent: &Agent, pod: &Pod) -> io::Result<Vec<String>> {
     let directory = agent.config.pod_dir(spec::uid(pod));
-    let list = move || -> Vec<String> {
-        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-        let records = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(FILE_PREFIX));
-        records.filter_map(|entry| read(&entry.path())?.id).collect()
+    let list = move || -> io::Result<Vec<String>> {
+        let mut ids = Vec::new();
+        for entry in util::fs::list(directory)?.iter().filter(|it| it.name.to_string_lossy().starts_with(FILE_PREFIX)) {
+            ids.extend(read(&entry.path)?.and_then(|record| record.id));
+        }
+        Ok(ids)
     };
-    task::spawn_blocking(list).await.unwrap_or_default()
+    task::spawn_blocking(list).await?
 }
 
 /// Discards the old record when `unsaved` could not replace it, as on a full disk.
@@ -129,8 +132,8 @@ fn invalidate(path: &Path, unsaved: &Record) {
 }
 
 /// An empty or damaged file is a record that allows no fallback.
-fn read(path: &Path) -> Option<Record> {
-    Some(serde_json::from_slice(&fs::read(path).ok()?).unwrap_or_default())
+fn read(path: &Path) -> io::Result<Option<Record>> {
+    Ok(util::fs::read(path)?.map(|bytes| serde_json::from_slice(&bytes).unwrap_or_default()))
 }
 
 #[cfg(test)]
@@ -144,9 +147,9 @@ mod tests {
         let pulled = Record { image: "nginx".to_owned(), id: Some("sha256:1".to_owned()) };
         fs::write(&path, serde_json::to_vec(&pulled)?)?;
         invalidate(&path, &Record { id: None, ..pulled.clone() });
-        assert!(read(&path).is_some_and(|record| record.id.is_none()));
+        assert!(read(&path)?.is_some_and(|record| record.id.is_none()));
         invalidate(&path, &pulled);
-        assert_eq!(read(&path), None);
+        assert_eq!(read(&path)?, None);
         Ok(())
     }
 }

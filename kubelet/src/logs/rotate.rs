@@ -211,30 +211,30 @@ pub async fn remove(config: &crate::Config, path: &str) {
 }
 
 /// Removes the logs of Pods that went while no kubelet ran, and the links to them. Blocks.
-pub fn remove_orphans(config: &crate::Config, is_gone: impl Fn(&str) -> bool) {
-    let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+pub fn remove_orphans(config: &crate::Config, is_gone: impl Fn(&str) -> bool) -> anyhow::Result<()> {
+    let entries = super::var_log::entries;
     // `podLogsDir` may hold other people's files, too.
     let is_uid = |text: &str| text.len() >= 32 && text.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
     let is_orphan = |dir: &Path| {
         let name = dir.file_name().unwrap_or_default().to_string_lossy();
         matches!(name.split('_').collect::<Vec<_>>()[..], [_namespace, _name, uid] if is_uid(uid) && is_gone(uid))
     };
-    let links = config.container_links().into_iter().flat_map(|dir| entries(&dir));
+    let links = config.container_links().map_or(Ok(Vec::new()), |dir| entries(&dir))?.into_iter();
     let links = links.filter(|link| link.read_link().is_ok_and(|log| log.ancestors().nth(2).is_some_and(is_orphan)));
     for link in links {
         if let Err(error) = super::links::unlink(&link, config.var_log.as_ref()) {
             tracing::warn!(%error, "removing the link to a deleted Pod's log failed");
         }
     }
-    for path in entries(&config.pod_log_dir).filter(|dir| is_orphan(dir)) {
+    let mut result = Ok(());
+    for path in entries(&config.pod_log_dir)?.into_iter().filter(|dir| is_orphan(dir)) {
         if let Some(history) = &config.log_history {
             history.keep(&path);
         }
-        if let Err(error) = kubelet_runtime::remove_tree(&path) {
-            tracing::warn!(%error, "removing the log of a deleted Pod failed");
-        }
+        result = result.and(kubelet_runtime::remove_tree(&path));
         super::history::forget(config, path.to_string_lossy().rsplit('_').next().unwrap_or_default());
     }
+    Ok(result?)
 }
 
 #[cfg(test)]
@@ -250,7 +250,7 @@ mod tests {
         let foreign = config.pod_log_dir.join("backup_of_2025");
         let all = [config.pod_logs("default", "a", gone), config.pod_logs("default", "b", &here), foreign];
         all.iter().for_each(|path| fs::create_dir_all(path).unwrap());
-        remove_orphans(&config, |uid| uid != here);
+        remove_orphans(&config, |uid| uid != here).unwrap();
         assert_eq!(all.map(|path| path.exists()), [false, true, true]);
     }
 

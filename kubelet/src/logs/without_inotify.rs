@@ -61,8 +61,8 @@ async fn static_pods_are_polled() {
     }
     let directory = tempfile::tempdir().unwrap();
     let (sender, mut listed) = mpsc::channel(1);
-    task::spawn(sources::files(directory.path().to_owned(), "n1".to_owned(), sender));
-    let mut next_count = async || timeout(TIMEOUT, listed.recv()).await.unwrap().unwrap().1.unwrap().len();
+    task::spawn(sources::files(directory.path().to_owned(), "n1".to_owned(), sender, <_>::default()));
+    let mut next_count = async || timeout(TIMEOUT, listed.recv()).await.unwrap().unwrap().1.unwrap().pods.len();
     assert_eq!(next_count().await, 0);
     let manifest = "{apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {containers: [{name: c, image: i}]}}";
     fs::write(directory.path().join("a.yaml"), manifest).unwrap();

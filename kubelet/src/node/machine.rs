@@ -34,7 +34,9 @@ impl Machine {
     pub fn read(root: &Path) -> io::Result<Self> {
         let trimmed = |path: &str| fs::read_to_string(path).map(|s| s.trim().to_owned()).unwrap_or_default();
         let machine_id = trimmed("/etc/machine-id");
-        let boot_id = trimmed("/proc/sys/kernel/random/boot_id");
+        // Another boot ID would mean that no container uses its devices and volumes any more.
+        let boot_id = util::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.unwrap_or_default();
+        let boot_id = boot_id.trim().to_owned();
         let uuid = trimmed("/sys/class/dmi/id/product_uuid");
         let storage = statvfs(root).map_err(io::Error::from)?;
         let machine = Self {

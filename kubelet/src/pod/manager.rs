@@ -24,7 +24,7 @@ use crate::eviction::Eviction;
 use crate::labels;
 use crate::node::{admission, preemption, weight};
 use crate::static_pods::{self, Listed, Manifests, Source};
-use crate::{shutdown, spec, volumes};
+use crate::{shutdown, spec};
 
 use super::allocation;
 use super::finished::{self, Finished, Record};
@@ -41,6 +41,11 @@ const NODE_READ_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2)
 const CHECK_BATCH: usize = 8;
 const CHECK_PERIOD: std::time::Duration = std::time::Duration::from_millis(50);
 
+/// A kubelet runs at least this long before it restarts for a worker that panicked. One Pod that always causes a panic
+/// must not keep the others from being managed.
+const LEAST_RUN: std::time::Duration = std::time::Duration::from_secs(300);
+const WORK: &str = "manage a Pod until the kubelet restarts";
+
 pub struct Manager {
     agent: Arc<Agent>,
     cancel: CancellationToken,
@@ -52,6 +57,8 @@ pub struct Manager {
     unclaimed: Listing,
     /// UIDs in `unclaimed` whose state has changed since it was listed.
     outdated: BTreeSet<String>,
+    /// UIDs of the API's Pods that cannot be decoded. They are no orphans.
+    undecoded: BTreeSet<String>,
     /// UIDs seen in the listing that is under way.
     listed: BTreeSet<String>,
     /// Those of it that have not begun: they are admitted when it is known who else is here.
@@ -61,6 +68,8 @@ pub struct Manager {
     statics: BTreeMap<String, Pod>,
     /// The API was listed once: what it does not have is gone.
     synced: bool,
+    /// The removal of leftovers has been started.
+    has_swept: bool,
     /// The node ends: no Pod is started any more.
     ending: bool,
     /// The Node as it was read for the Pod that is being admitted.
@@ -72,29 +81,34 @@ impl Manager {
         Self {
             manifests: Manifests::new(&agent.config),
             agent,
-            cancel,
+            cancel: cancel.child_token(),
             workers: JoinSet::new(),
             unchecked: VecDeque::new(),
             unclaimed: Listing::new(),
             outdated: BTreeSet::new(),
+            undecoded: BTreeSet::new(),
             listed: BTreeSet::new(),
             arrivals: Vec::new(),
             statics: BTreeMap::new(),
             synced: false,
+            has_swept: false,
             ending: false,
             fresh_node: None,
         }
     }
 
     /// Runs until the token is cancelled, then waits for the workers to come to rest.
-    pub async fn run(mut self, mut sources: mpsc::Receiver<Listed>) {
+    ///
+    /// # Errors
+    /// A worker has panicked, and its state is lost. The next kubelet adopts its Pod.
+    pub async fn run(mut self, mut sources: mpsc::Receiver<Listed>) -> anyhow::Result<()> {
         let mut events = self.agent.runtime.events();
-        let Some(listing) = self.cancel.run_until_cancelled(self.listing()).await else { return };
+        let Some(listing) = self.cancel.run_until_cancelled(self.listing()).await else { return Ok(()) };
         self.unclaimed = listing;
         // Before the API is heard: static Pods have their room first, and their mirrors are no leftovers.
         let mut awaits_files = self.manifests.awaits(Source::File);
         while awaits_files {
-            let Some(Some(listed)) = self.cancel.run_until_cancelled(sources.recv()).await else { return };
+            let Some(Some(listed)) = self.cancel.run_until_cancelled(sources.recv()).await else { return Ok(()) };
             awaits_files = listed.0 != Source::File;
             self.source(listed);
         }
@@ -105,9 +119,11 @@ impl Manager {
         let shutdown = self.agent.config.shutdown.clone();
         let mut checks = tokio::time::interval(CHECK_PERIOD);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (restart_at, mut outcome) = (tokio::time::Instant::now() + LEAST_RUN, anyhow::Ok(()));
         loop {
             tokio::select! {
                 () = cancel.cancelled() => break,
+                () = tokio::time::sleep_until(restart_at), if outcome.is_err() && !self.ending => cancel.cancel(),
                 () = shutdown.asked(), if !self.ending => self.shut_down(),
                 Some(event) = pods.next() => {
                     self.fresh_node = Self::node_before_rejection(&self.agent, &event).await;
@@ -128,11 +144,16 @@ impl Manager {
                 Some(done) = self.workers.join_next() => match done {
                     Ok((uid, None)) => self.finished(&uid),
                     Ok((uid, Some(pod))) => self.keep_finished(&uid, pod),
-                    Err(error) => tracing::error!(%error, "a Pod worker ended unexpectedly"),
+                    Err(error) => {
+                        self.agent.config.failures.track(WORK, Err::<(), _>(&error));
+                        outcome = Err(anyhow::Error::new(error).context("a Pod worker ended unexpectedly"));
+                    }
                 },
             }
         }
         while self.workers.join_next().await.is_some() {}
+        self.agent.config.failures.clear(WORK);
+        outcome
     }
 
     /// Waits for a runtime that does not answer: to take that for "nothing runs" would start everything twice.
@@ -178,6 +199,7 @@ impl Manager {
 
     fn applied(&mut self, mut pod: Pod) {
         pod.metadata.managed_fields = None;
+        self.undecoded.remove(spec::uid(&pod));
         if spec::is_mirror(&pod) {
             self.mirror(&pod, true);
             return;
@@ -210,15 +232,22 @@ impl Manager {
         } else if let Some(entry) = self.with_worker(spec::uid(&pod)) {
             pod.metadata.managed_fields = None;
             self.agent.pods.dismiss(&entry, Some(Arc::new(from_api(pod))));
+        } else if self.undecoded.remove(spec::uid(&pod)) {
+            self.end_orphans();
         }
     }
 
     /// A Pod that cannot be read goes on as it was, until it is gone.
     fn unread(&mut self, unread: Unread) {
         if !unread.deleted {
+            if !self.agent.pods.contains(&unread.uid) {
+                self.undecoded.insert(unread.uid.clone());
+            }
             self.listed.insert(unread.uid);
         } else if let Some(entry) = self.with_worker(&unread.uid) {
             self.agent.pods.dismiss(&entry, None);
+        } else if self.undecoded.remove(&unread.uid) {
+            self.end_orphans();
         }
     }
 
@@ -274,13 +303,15 @@ impl Manager {
                 static_pods::create_mirror(&self.agent, pod);
             }
         }
+        self.undecoded.retain(|uid| self.listed.contains(uid));
         self.listed.clear();
         self.arrivals.order_by_key(|pod| pod.metadata.creation_timestamp.clone());
         std::mem::take(&mut self.arrivals).into_iter().for_each(|pod| self.applied(pod));
-        if std::mem::replace(&mut self.synced, true) {
+        let was_synced = std::mem::replace(&mut self.synced, true);
+        self.end_orphans();
+        if was_synced {
             return;
         }
-        self.end_orphans();
         *self.agent.pods.room() = true;
         // Those that want more than they have waited for this.
         self.agent.pods.wake_all();
@@ -288,12 +319,19 @@ impl Manager {
         client::spawn(self.cancel.clone().run_until_cancelled_owned(weight));
     }
 
-    /// Ends what the runtime has of Pods that nobody wants. Those that a silent source may still want go on.
+    /// Ends what the runtime has of Pods that nobody wants. Those that an incomplete source may still want go on.
     fn end_orphans(&mut self) {
-        let silent: Vec<_> = self.manifests.awaited().map(Source::name).collect();
-        self.end_unclaimed(|pod| spec::annotation(pod, spec::CONFIG_SOURCE).is_none_or(|from| !silent.contains(&from)));
+        if !self.synced {
+            return;
+        }
+        let unsure: Vec<_> = self.manifests.incomplete().map(Source::name).collect();
+        let undecoded = self.undecoded.clone();
+        self.end_unclaimed(|pod| {
+            !undecoded.contains(spec::uid(pod))
+                && spec::annotation(pod, spec::CONFIG_SOURCE).is_none_or(|from| !unsure.contains(&from))
+        });
         self.unclaimed.shrink_to_fit();
-        if silent.is_empty() {
+        if self.manifests.awaited().next().is_none() && !std::mem::replace(&mut self.has_swept, true) {
             self.remove_leftovers();
         }
     }
@@ -309,43 +347,12 @@ impl Manager {
 
     /// Directories and cgroups of Pods that neither the API nor the runtime knows.
     fn remove_leftovers(&self) {
-        let known: BTreeSet<String> =
+        let mut known: BTreeSet<String> =
             self.agent.pods.all().iter().map(|e| spec::uid(&e.snapshot().pod).to_owned()).collect();
+        known.extend(self.unclaimed.keys().chain(&self.undecoded).cloned());
         self.agent.devices.release(&|uid| !known.contains(uid));
-        let (agent, cancel) = (self.agent.clone(), self.cancel.clone());
-        client::spawn(async move {
-            match volumes::orphans(&agent.config, &known) {
-                Ok(uids) => {
-                    for uid in uids {
-                        // It may have come since those that are known were gathered.
-                        if agent.pods.contains(&uid) {
-                            continue;
-                        }
-                        if agent.csi.has_volumes(&uid) {
-                            let removal = volumes::csi::remove_orphan(agent.clone(), uid);
-                            client::spawn(cancel.clone().run_until_cancelled_owned(removal));
-                            continue;
-                        }
-                        if let Err(error) = volumes::tear_down(&agent.config, &uid, true).await {
-                            tracing::warn!(uid, %error, "removing the volumes of an orphaned Pod failed");
-                        }
-                    }
-                }
-                Err(error) => tracing::warn!(%error, "looking for the volumes of orphaned Pods failed"),
-            }
-            let work = move || {
-                let is_gone = |uid: &str| !known.contains(uid) && !agent.pods.contains(uid);
-                crate::logs::rotate::remove_orphans(&agent.config, is_gone);
-                for (uid, name) in agent.cgroups.pods().into_iter().filter(|(uid, _)| is_gone(uid)) {
-                    if let Err(error) = agent.cgroups.remove(&name) {
-                        tracing::warn!(uid, %error, "removing the cgroup of an orphaned Pod failed");
-                    }
-                }
-            };
-            if let Err(error) = task::spawn_blocking(work).await {
-                tracing::warn!(%error, "removing cgroups was interrupted");
-            }
-        });
+        let removal = super::leftovers::remove(self.agent.clone(), known, self.cancel.clone());
+        client::spawn(self.cancel.clone().run_until_cancelled_owned(removal));
     }
 
     fn shut_down(&mut self) {
@@ -518,9 +525,8 @@ impl Manager {
 
     /// A source of static Pods has spoken.
     fn source(&mut self, listed: Listed) {
-        let (source, Some(pods)) = listed else { return };
-        let is_first = self.manifests.awaits(source);
-        self.manifests.set(source, pods);
+        let (source, Some(contents)) = listed else { return };
+        self.manifests.set(source, contents);
         self.statics.retain(|uid, pod| {
             let stays = self.manifests.pods().any(|wanted| wanted == pod);
             if !stays && let Some(entry) = self.agent.pods.get(uid) {
@@ -530,9 +536,7 @@ impl Manager {
             stays
         });
         self.start_statics();
-        if is_first && self.synced {
-            self.end_orphans();
-        }
+        self.end_orphans();
     }
 
     /// Starts static Pods, each when the one before it of its name has ended: they would share ports and files.

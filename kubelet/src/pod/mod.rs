@@ -10,6 +10,7 @@ mod conditions;
 pub mod end;
 mod final_status;
 pub mod finished;
+mod leftovers;
 pub mod listing;
 pub mod machine;
 pub mod manager;

@@ -11,19 +11,70 @@ use k8s_openapi::api::core::v1::Pod;
 use kubelet_runtime::faults;
 
 use super::machine::protocol::{Event, Operation};
+use super::machine::resize::Resized;
 use super::machine::view::Scope;
 use super::stop::{self, Stop};
 use super::{end, listing, patch, resize, restart_all, sandbox, start};
 use crate::agent::Agent;
 use crate::counts::Count;
 use crate::events::Type;
-use crate::{hooks, images, inspect, spec, volumes};
+use crate::{hooks, images, inspect, spec, time, volumes};
 
 /// The delay after a container could not be stopped, since the next plan tries again at once.
 const STOP_RETRY: Duration = Duration::from_secs(1);
+/// The delay before a panic is reported, for the same reason.
+const PANIC_DELAY: Duration = Duration::from_secs(1);
+const PANICKED: &str = "an operation of the kubelet panicked; see the node's log";
+
+/// Runs an operation. One that panics is reported as failed, because the Pod would otherwise wait for ever.
+pub fn run(agent: Arc<Agent>, pod: Arc<Pod>, pod_ip: String, operation: Operation) -> impl Future<Output = Event> {
+    let failed = Box::new(failure(&operation));
+    let work = AssertUnwindSafe(work(Arc::clone(&agent), Arc::clone(&pod), pod_ip, operation)).catch_unwind();
+    async move {
+        if let Ok(event) = work.await {
+            return event;
+        }
+        agent.recorder.pod(&pod, Type::Warning, "Failed", format!("Error: {PANICKED}"));
+        tokio::time::sleep(PANIC_DELAY).await;
+        *failed
+    }
+}
+
+/// The event for an operation that has panicked, and may have done any part of its work.
+fn failure(operation: &Operation) -> Event {
+    let message = || PANICKED.to_owned();
+    match operation {
+        Operation::ReadRuntime(_) => Event::RuntimeRead(None),
+        Operation::MountVolumes => Event::VolumesMounted(Err(vec![volumes::Error::Cancelled])),
+        Operation::CreateSandbox { .. } => Event::SandboxCreated(Err(sandbox::SandboxError::Failed(message()))),
+        Operation::PullImage(container) => {
+            let failure = images::Failure { reason: "ImageInspectError", message: message(), retry_at: time::now() };
+            Event::ImagePulled { name: container.name.clone(), result: Err(failure) }
+        }
+        Operation::StartContainer(request) => {
+            let result = Err(start::StartError::Run(message()));
+            Event::ContainerStarted { name: request.container.name.clone(), result }
+        }
+        Operation::RunPostStart { container, .. } => {
+            Event::PostStartRan { name: container.name.clone(), result: Err(message()) }
+        }
+        Operation::StopContainer { status, .. } => {
+            Event::ContainerStopped { name: status.name.clone(), id: status.id.clone(), is_stopped: false }
+        }
+        Operation::RemoveAllContainers(_) => Event::AllContainersRemoved,
+        Operation::RemoveGarbage { .. } => Event::GarbageRemoved { is_complete: false },
+        Operation::Resize { .. } => Event::Resized(Resized { changed: 0, result: Err(message()) }),
+        Operation::ShortenGrace { id, .. } => Event::RuntimeChanged(Scope::container(id.clone())),
+        Operation::StopPod { .. }
+        | Operation::CleanPod(_)
+        | Operation::RemovePod { .. }
+        | Operation::DeletePod { .. } => Event::StageEnded(Err(message())),
+        Operation::WriteStatus(_) => Event::StatusWritten(Err(patch::WriteError::Failed(message()))),
+    }
+}
 
 /// Each operation has a future of its own, so that a small one does not allocate the size of the largest.
-pub fn run(agent: Arc<Agent>, pod: Arc<Pod>, pod_ip: String, operation: Operation) -> BoxFuture<'static, Event> {
+fn work(agent: Arc<Agent>, pod: Arc<Pod>, pod_ip: String, operation: Operation) -> BoxFuture<'static, Event> {
     match operation {
         Operation::ReadRuntime(query) => Box::pin(async move {
             let read = listing::read(&agent, &pod, &query).await;
@@ -34,9 +85,7 @@ pub fn run(agent: Arc<Agent>, pod: Arc<Pod>, pod_ip: String, operation: Operatio
             Event::RuntimeRead(read.ok())
         }),
         Operation::MountVolumes => Box::pin(async move {
-            // Without a result the Pod could never be deleted.
-            let result = AssertUnwindSafe(volumes::set_up(&agent, &pod)).catch_unwind().await;
-            let result = result.unwrap_or_else(|_| Err(vec![volumes::Error::Cancelled]));
+            let result = volumes::set_up(&agent, &pod).await;
             faults::here("volumes mounted");
             Event::VolumesMounted(result)
         }),

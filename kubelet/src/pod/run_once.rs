@@ -2,6 +2,8 @@
 //!
 //! The API may never have learned of the first run, so the evidence has to be on the node's disk.
 
+use std::io;
+
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kubelet_runtime::cri::SandboxState;
 
@@ -36,15 +38,15 @@ pub(super) fn may_start_again(pod: &Pod, container: &Container) -> bool {
 
 /// Fails an adopted `Never` Pod whose containers an earlier kubelet has removed. Eviction does that without waiting for
 /// the API, which may be refusing writes because of the same full disk.
-pub(super) fn removed_containers(config: &Config, pod: &Pod, observed: &Observed) -> Option<PodFailure> {
-    let newest = observed.sandboxes.iter().max_by_key(|sandbox| (sandbox.created_at, sandbox.attempt))?;
-    let were_removed = newest.state != SandboxState::Ready
+pub(super) fn removed_containers(config: &Config, pod: &Pod, observed: &Observed) -> io::Result<Option<PodFailure>> {
+    let newest = observed.sandboxes.iter().max_by_key(|sandbox| (sandbox.created_at, sandbox.attempt));
+    let were_removed = newest.is_some_and(|newest| newest.state != SandboxState::Ready)
         && observed.containers.is_empty()
         && spec::restart_policy(pod) == "Never"
         && !spec::has_finished(pod)
         // The directory of termination messages is created with the first container, and stays with the Pod.
-        && config.pod_dir(spec::uid(pod)).join("containers").exists();
-    were_removed.then(|| PodFailure::new(REASON, MESSAGE))
+        && util::fs::exists(config.pod_dir(spec::uid(pod)).join("containers"))?;
+    Ok(were_removed.then(|| PodFailure::new(REASON, MESSAGE)))
 }
 
 #[cfg(test)]

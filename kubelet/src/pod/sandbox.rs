@@ -1,6 +1,5 @@
 //! Making a Pod's sandbox: its cgroup and directories, and then the sandbox itself.
 
-use std::fs;
 
 use k8s_openapi::api::core::v1::Pod;
 use kubelet_runtime::cri::{PodSandboxConfig, Resources, Unready};
@@ -77,7 +76,7 @@ async fn prepare(agent: &Agent, pod: &Pod, log_directory: &str) -> Result<(), St
     let dirs = [agent.config.pod_dir(spec::uid(pod)), log_directory.into()];
     let work = move || -> Result<(), String> {
         for dir in dirs {
-            fs::create_dir_all(&dir)
+            util::fs::create_dir_all(&dir)
                 .map_err(|e| format!("error making pod data directories: {}: {e}", dir.display()))?;
         }
         cgroups.ensure(&name, &resources).map_err(|e| format!("unable to ensure pod container exists: {e}"))

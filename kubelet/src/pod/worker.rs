@@ -47,7 +47,7 @@ pub async fn run(agent: Arc<Agent>, entry: Arc<Entry>, begin: Begin, cancel: Can
     let (mut timing, (state, output)) = match begin {
         Begin::Adopt(mut adoption) => {
             let timing = Timing::new(&entry.snapshot().status);
-            inspect(&agent, &mut adoption).await;
+            inspect(&agent, &mut adoption, &cancel).await?;
             (timing, State::new(adoption, &*agent, time::now()))
         }
         Begin::Resume(record) => (Timing::resumed(), State::resume(record, &*agent, time::now())),
@@ -84,13 +84,29 @@ pub async fn run(agent: Arc<Agent>, entry: Arc<Entry>, begin: Begin, cancel: Can
     }
 }
 
-/// Adds what the Pod's directory and the hooks have to say.
-async fn inspect(agent: &Agent, adoption: &mut Adoption) {
+/// Adds what the Pod's directory and the hooks have to say. Returns `None` if `cancel` fires first.
+async fn inspect(agent: &Agent, adoption: &mut Adoption, cancel: &CancellationToken) -> Option<()> {
     let Adoption { pod, observed, failure, denial, .. } = adoption;
     listing::add_messages(agent, pod, observed, &BTreeSet::new()).await;
-    *failure = failure.take().or_else(|| run_once::removed_containers(&agent.config, pod, observed));
+    // The Pod must not start before it is known whether it has run.
+    let (work, mut backoff) = (format!("adopt Pod {}", spec::format(pod)), client::Backoff::default());
+    let removed = loop {
+        match agent.config.failures.track(&work, run_once::removed_containers(&agent.config, pod, observed)) {
+            Some(removed) => break removed,
+            None => cancel.run_until_cancelled(tokio::time::sleep(backoff.wait())).await?,
+        }
+    };
+    *failure = failure.take().or(removed);
     let by_hooks = agent.config.pod_hooks.iter().find_map(|hooks| hooks.admit_pod(pod).err());
     *denial = by_hooks.or_else(|| resource_claims::denial(pod, observed));
+    Some(())
+}
+
+impl Drop for Worker {
+    /// Probes would otherwise outlive a worker that panics.
+    fn drop(&mut self) {
+        self.tasks.values().for_each(AbortHandle::abort);
+    }
 }
 
 impl Worker {

@@ -19,12 +19,19 @@ const MAX_ANSWER: usize = 4096;
 
 pub async fn probe(host: &str, port: u16, service: &str, timeout: Duration) -> Outcome {
     let address = tcp::address(host, port);
-    match tokio::time::timeout(timeout, check(host, port, service)).await {
+    let attempt = async {
+        let stream = TcpStream::connect((host, port)).await.map_err(|error| {
+            let message = format!("error: failed to connect service at {address:?}: {}", tcp::connect_error(&error));
+            if tcp::is_node_fault(&error) { Outcome::Error(message) } else { Outcome::Failure(message) }
+        })?;
+        check(stream, host, port, service).await.map_err(|error| Outcome::Failure(format!("error: {error}")))
+    };
+    match tokio::time::timeout(timeout, attempt).await {
         Err(_) => Outcome::Failure(format!(
             "timeout: failed to connect service {address:?} within {}: context deadline exceeded",
             util::duration::display(timeout)
         )),
-        Ok(Err(error)) => Outcome::Failure(format!("error: {error}")),
+        Ok(Err(outcome)) => outcome,
         Ok(Ok(SERVING)) => Outcome::Success,
         Ok(Ok(status)) => {
             let name = match status {
@@ -39,11 +46,8 @@ pub async fn probe(host: &str, port: u16, service: &str, timeout: Duration) -> O
 }
 
 /// Asks for the service's status; the error is the transport's or the gRPC status.
-async fn check(host: &str, port: u16, service: &str) -> Result<u64, String> {
+async fn check(stream: TcpStream, host: &str, port: u16, service: &str) -> Result<u64, String> {
     let failed = |error: &dyn std::fmt::Display| format!("health rpc probe failed: {error}");
-    let stream = TcpStream::connect((host, port)).await.map_err(|e| {
-        format!("failed to connect service at {:?}: {}", tcp::address(host, port), tcp::connect_error(&e))
-    })?;
     let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
         .await
         .map_err(|e| failed(&e))?;

@@ -27,6 +27,8 @@ const MAX_BODY: usize = 10 * 1024;
 const MAX_REQUESTS: usize = 10;
 /// hyper's default of 100 would fail a probe that upstream passes.
 const MAX_HEADERS: usize = 1000;
+/// For how many seconds a hook waits for the kubelet to get a socket.
+const HOOK_RETRIES: u32 = 30;
 const HTTP2: &[u8] = b"h2";
 
 /// Probes offer HTTP/2 over TLS, and hooks do not, as upstream.
@@ -43,11 +45,13 @@ pub struct Error {
     pub message: String,
     /// The server replied to the TLS handshake with something else.
     pub is_plain_http: bool,
+    /// The kubelet could not open a socket, so the server was not asked.
+    is_node_fault: bool,
 }
 
 impl From<String> for Error {
     fn from(message: String) -> Self {
-        Self { message, is_plain_http: false }
+        Self { message, is_plain_http: false, is_node_fault: false }
     }
 }
 
@@ -64,6 +68,7 @@ pub async fn probe(target: &Target, timeout: Duration) -> Outcome {
     let deadline = Instant::now() + timeout;
     let response = match timeout_at(deadline, send(target, Purpose::Probe)).await {
         Ok(Ok(response)) => response,
+        Ok(Err(error)) if error.is_node_fault => return Outcome::Error(error.message),
         Ok(Err(error)) => return Outcome::Failure(error.message),
         Err(_) => {
             let why = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
@@ -145,9 +150,19 @@ fn describe(error: &hyper::Error) -> String {
 
 async fn get(target: &Target, purpose: Purpose) -> Result<Response, Error> {
     let headers = target.headers(purpose)?;
-    let stream = TcpStream::connect((target.host.as_str(), target.port))
-        .await
-        .map_err(|error| format!("dial tcp {}: {}", target.address(), tcp::connect_error(&error)))?;
+    // A hook runs only once, and a failed `postStart` kills its container.
+    let mut retries = if purpose == Purpose::Probe { 0 } else { HOOK_RETRIES };
+    let stream = loop {
+        match TcpStream::connect((target.host.as_str(), target.port)).await {
+            Ok(stream) => break stream,
+            Err(error) if retries > 0 && tcp::is_node_fault(&error) => retries -= 1,
+            Err(error) => {
+                let message = format!("dial tcp {}: {}", target.address(), tcp::connect_error(&error));
+                return Err(Error { is_node_fault: tcp::is_node_fault(&error), ..message.into() });
+            }
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    };
     if !target.tls {
         return Ok(over_http1(target, headers, Box::new(stream)).await?);
     }
@@ -163,7 +178,8 @@ async fn get(target: &Target, purpose: Purpose) -> Result<Response, Error> {
 fn handshake_error(error: &io::Error) -> Error {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
     if matches!(cause, Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType))) {
-        return Error { message: "http: server gave HTTP response to HTTPS client".to_owned(), is_plain_http: true };
+        let message = "http: server gave HTTP response to HTTPS client".to_owned();
+        return Error { is_plain_http: true, ..message.into() };
     }
     format!("tls: {error}").into()
 }

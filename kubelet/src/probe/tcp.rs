@@ -9,9 +9,17 @@ use super::Outcome;
 pub async fn probe(host: &str, port: u16, timeout: Duration) -> Outcome {
     match tokio::time::timeout(timeout, TcpStream::connect((host, port))).await {
         Ok(Ok(_)) => Outcome::Success,
-        Ok(Err(error)) => Outcome::Failure(format!("dial tcp {}: {}", address(host, port), connect_error(&error))),
+        Ok(Err(error)) => {
+            let message = format!("dial tcp {}: {}", address(host, port), connect_error(&error));
+            if is_node_fault(&error) { Outcome::Error(message) } else { Outcome::Failure(message) }
+        }
         Err(_) => Outcome::Failure(format!("dial tcp {}: i/o timeout", address(host, port))),
     }
+}
+
+/// Whether the kubelet lacked the resources for a socket, which says nothing about the container.
+pub(super) fn is_node_fault(error: &std::io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS | libc::ENOSPC))
 }
 
 pub(super) fn address(host: &str, port: u16) -> String {

@@ -1,9 +1,11 @@
 //! One task for each running container with probes: startup first, then liveness and readiness side by side. It sleeps
 //! until a probe is due, and tells the Pod of results when they change.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::{Container, Pod, Probe};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -173,7 +175,9 @@ fn first_due(started_at: Nanos, probe: &Probe) -> Instant {
 async fn attempt(subject: &Subject, probe: &Probe) -> Outcome {
     let mut outcome = Outcome::Error("the probe was not run".to_owned());
     for _ in 0..TRIES {
-        outcome = once(subject, probe).await;
+        // A panic would end all probes of the container without notice.
+        let result = AssertUnwindSafe(once(subject, probe)).catch_unwind().await;
+        outcome = result.unwrap_or_else(|_| Outcome::Error("the probe panicked".to_owned()));
         if !matches!(outcome, Outcome::Error(_)) {
             break;
         }

@@ -4,7 +4,7 @@
 //! the kubelet's directory, until the next reboot, and the kubelet's directory is mounted over their `Bidirectional`
 //! volumes.
 
-use std::fs;
+use std::io;
 use std::path::Path;
 
 use nix::mount::{MsFlags, mount};
@@ -17,23 +17,25 @@ pub(super) struct Drivers(Vec<Covered>);
 
 impl Drivers {
     /// Call it before `root` is mounted on `public`.
-    pub fn take_sockets(public: &Path, root: &Path) -> Self {
-        if entries(public).next().is_none() || entries(&root.join("pods")).next().is_none() {
-            return Self(Vec::new());
+    pub fn take_sockets(public: &Path, root: &Path) -> io::Result<Self> {
+        if entries(public)?.is_empty() || entries(&root.join("pods"))?.is_empty() {
+            return Ok(Self(Vec::new()));
         }
         let shared = ["plugins_registry", "device-plugins", "pod-resources"].map(|name| public.join(name));
-        for source in entries(&public.join("plugins")).chain(shared).filter(|source| source.is_dir()) {
+        for source in entries(&public.join("plugins"))?.into_iter().chain(shared) {
             let target = root.join(source.strip_prefix(public).unwrap_or(&source));
             let bind = || Ok(mount(Some(&source), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?);
-            if entries(&target).next().is_none()
-                && let Err(error) = fs::create_dir_all(&target).and_then(|()| bind())
+            if util::fs::is_dir(&source)?
+                && entries(&target)?.is_empty()
+                && let Err(error) = util::fs::create_dir_all(&target).and_then(|()| bind())
             {
                 tracing::warn!(source = %source.display(), %error, "a running plugin's Pod must be recreated");
             }
         }
-        drop(fs::create_dir_all(root.join("plugins")));
+        drop(util::fs::create_dir_all(root.join("plugins")));
         let covered = [public.to_owned(), public.join("pods"), public.join("plugins")];
-        Self(covered.iter().filter_map(|path| Some(Covered::at(path).ok()?.only_bidirectional())).collect())
+        let found = covered.iter().filter_map(|path| util::fs::optional(Covered::at(path)).transpose());
+        found.map(|covered| covered.map(Covered::only_bidirectional)).collect::<io::Result<_>>().map(Self)
     }
 
     /// Call it after that mount.

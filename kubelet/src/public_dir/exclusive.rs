@@ -12,32 +12,38 @@ use std::path::{Path, PathBuf};
 use kubelet_runtime::syscall::{detached, mount, process};
 use nix::mount::{MsFlags, mount as mount_at};
 
-use super::{RECORD, identity, is_same};
+use super::{RECORD, identity, is_same, link_target};
 use crate::logs::var_log::mount_table::{self, Location};
 
 /// The tmpfs for Secrets, in the public directory. kube-prometheus skips only what is below `pods`.
 pub(crate) const SECRETS: &str = "pods/.secrets";
 
 /// The path of the kubelet's directory `root` below which the volumes are mounted.
-#[must_use]
-pub fn working_dir(root: &Path) -> PathBuf {
-    exclusive_mount(root).unwrap_or_else(|| root.to_owned())
+///
+/// # Errors
+/// The directory or its public mount cannot be inspected.
+pub fn working_dir(root: &Path) -> io::Result<PathBuf> {
+    Ok(exclusive_mount(root)?.unwrap_or_else(|| root.to_owned()))
 }
 
-fn exclusive_mount(root: &Path) -> Option<PathBuf> {
-    let public = fs::read_link(root.join(RECORD)).ok().filter(|public| is_same(public, root))?;
-    (identity(&public.join(SECRETS))? != identity(&root.join(SECRETS))?).then_some(public)
+fn exclusive_mount(root: &Path) -> io::Result<Option<PathBuf>> {
+    let Some(public) = link_target(&root.join(RECORD))? else { return Ok(None) };
+    if !is_same(&public, root)? {
+        return Ok(None);
+    }
+    let secrets = identity(&public.join(SECRETS))?.zip(identity(&root.join(SECRETS))?);
+    Ok(secrets.is_some_and(|(one, other)| one != other).then_some(public))
 }
 
 /// Mounts `root` on `public`, and moves the volumes of stopped Pods there. Both paths must be canonical.
 pub(super) fn enter(root: &Path, public: &Path) -> io::Result<()> {
     // Other commands take `secrets` as the sign that a kubelet has run here.
-    [SECRETS, "secrets"].iter().try_for_each(|name| fs::create_dir_all(root.join(name)))?;
+    [SECRETS, "secrets"].iter().try_for_each(|name| util::fs::create_dir_all(root.join(name)))?;
     let tree = mount::clone_tree(root)?;
     detached::isolate(&tree)?;
     mount::attach_tree(&tree, public)?;
     mount_at(None::<&str>, public, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>)?;
-    if super::top_mount(&public.join(SECRETS)).is_none() {
+    if super::top_mount(&public.join(SECRETS))?.is_none() {
         mount::unswappable_tmpfs(&public.join(SECRETS), "mode=0755")?;
     }
     while is_bound_to_itself(root)? {
@@ -63,7 +69,7 @@ fn is_bound_to_itself(root: &Path) -> io::Result<bool> {
 
 /// Undoes [`enter`], if that was called. The caller then unmounts the public directory.
 pub(super) fn leave(root: &Path) -> io::Result<()> {
-    let Some(public) = exclusive_mount(root) else { return Ok(()) };
+    let Some(public) = exclusive_mount(root)? else { return Ok(()) };
     bind(&public.join(SECRETS), &public.join("secrets"))?;
     // First, so that the volumes are in the data directory even if the rest is interrupted.
     bind(&public, root)?;
@@ -72,13 +78,23 @@ pub(super) fn leave(root: &Path) -> io::Result<()> {
 
 /// Prepares the running Pods for [`leave`]. Unless `/` is a shared mount, they would not receive the mount on `root`,
 /// and their next containers would get empty directories for volumes.
-pub(super) fn leave_in_shims(root: &Path, cluster_id: &str) {
-    let Some(public) = exclusive_mount(root) else { return };
-    let (shims, own) = (format!("{cluster_id}/shims"), fs::read_link("/proc/thread-self/ns/mnt").ok());
-    for process in super::entries(Path::new("/proc")) {
+pub(super) fn leave_in_shims(root: &Path, cluster_id: &str) -> io::Result<()> {
+    let Some(public) = exclusive_mount(root)? else { return Ok(()) };
+    let (shims, own) = (format!("{cluster_id}/shims"), fs::read_link("/proc/thread-self/ns/mnt")?);
+    for process in super::entries(Path::new("/proc"))? {
         let namespace = process.join("ns/mnt");
-        let is_shim = fs::read_to_string(process.join("cgroup")).is_ok_and(|groups| groups.contains(&shims));
-        if !is_shim || fs::read_link(&namespace).ok() == own {
+        let is_shim = match fs::read(process.join("cgroup")) {
+            Err(error)
+                if matches!(
+                    error.raw_os_error(),
+                    Some(libc::ENOENT | libc::ENOTDIR | libc::ESRCH | libc::EPERM | libc::EACCES)
+                ) =>
+            {
+                false
+            }
+            groups => String::from_utf8_lossy(&groups?).contains(&shims),
+        };
+        if !is_shim || util::fs::optional(fs::read_link(&namespace))?.is_none_or(|other| other == own) {
             continue;
         }
         let mounted = detached::on_own_thread(|| {
@@ -92,6 +108,7 @@ pub(super) fn leave_in_shims(root: &Path, cluster_id: &str) {
             _ => {}
         }
     }
+    Ok(())
 }
 
 fn bind(source: &Path, target: &Path) -> io::Result<()> {

@@ -8,6 +8,7 @@ mod adopt;
 mod exclusive;
 
 use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -18,7 +19,7 @@ use nix::mount::{MsFlags, mount as mount_at};
 
 pub(crate) use self::exclusive::SECRETS;
 pub use self::exclusive::working_dir;
-use crate::logs::var_log::mount_table;
+use crate::logs::var_log::{entries, link_target, mount_table};
 
 /// Upstream's default for `root-dir`.
 pub const DEFAULT_PUBLIC_DIR: &str = "/var/lib/kubelet";
@@ -34,44 +35,47 @@ const CREATED: &str = "created-mount-point";
 /// Something else uses `public`, which is then left as it is, or the kernel refuses.
 pub fn mount_public_dir(root: &Path, public: &Path, cluster_id: &str) -> Result<()> {
     let root = root.canonicalize().with_context(|| format!("open {}", root.display()))?;
-    let previous = fs::read_link(root.join(RECORD)).ok();
-    if previous.as_ref().is_some_and(|previous| public.canonicalize().ok().as_ref() != Some(previous)) {
+    let previous = link_target(&root.join(RECORD))?;
+    let resolved = util::fs::optional(public.canonicalize()).with_context(|| format!("open {}", public.display()))?;
+    if previous.is_some() && previous != resolved {
         remove_public_dir(&root, cluster_id)?;
     }
-    if working_dir(&root) != root || public.canonicalize().is_ok_and(|public| public == root) {
+    if working_dir(&root)? != root || resolved.as_ref() == Some(&root) {
         return Ok(());
     }
     // A kubelet mounts this before it starts a Pod, and has made `root` a shared mount.
-    let has_pods = top_mount(&root.join("secrets")).is_some();
+    let has_pods = top_mount(&root.join("secrets"))?.is_some();
     if !has_pods {
         unmount_public_dir(&root)?;
     }
     // A bind mount that was made before `root` was shared does not show the mounts below it.
-    if has_pods && is_same(public, &root) && identity(&public.join("secrets")) == identity(&root.join("secrets")) {
+    if has_pods && is_same(public, &root)? && identity(&public.join("secrets"))? == identity(&root.join("secrets"))? {
         return Ok(());
     }
     if public.starts_with(&root) || root.starts_with(public) {
         bail!("{} and {} contain each other", public.display(), root.display());
     }
-    let is_new = !public.exists();
-    fs::create_dir_all(public).with_context(|| format!("create {}", public.display()))?;
+    let is_new = !util::fs::exists(public)?;
+    util::fs::create_dir_all(public).with_context(|| format!("create {}", public.display()))?;
     let public = public.canonicalize().with_context(|| format!("open {}", public.display()))?;
     // Two clusters may start at once.
     let lock = File::open(public.parent().unwrap_or(&public)).and_then(|parent| parent.lock().map(|()| parent));
     let _lock = lock.with_context(|| format!("lock the parent of {}", public.display()))?;
-    if top_mount(&public).is_some_and(|mount| mount.root.ends_with("kubelet/deleted")) {
+    if top_mount(&public)?.is_some_and(|mount| mount.root.ends_with("kubelet/deleted")) {
         // Its data directory was deleted without a reset.
         detach(&public)?;
     }
-    if let Some(entry) = foreign_entry(&public).filter(|_| !is_same(&public, &root)) {
+    if !is_same(&public, &root)?
+        && let Some(entry) = foreign_entry(&public)?
+    {
         bail!("{} belongs to another kubelet or cluster", entry.display());
     }
-    let drivers = (has_pods && previous.is_none()).then(|| adopt::Drivers::take_sockets(&public, &root));
+    let drivers = (has_pods && previous.is_none()).then(|| adopt::Drivers::take_sockets(&public, &root)).transpose()?;
     if is_new {
         // On a full disk, a reset leaves the empty directory.
         drop(File::create(root.join(CREATED)));
     }
-    if !root.join(RECORD).is_symlink() {
+    if link_target(&root.join(RECORD))?.is_none() {
         let record = std::os::unix::fs::symlink(&public, root.join(RECORD));
         record.with_context(|| format!("create {}", root.join(RECORD).display()))?;
     }
@@ -90,8 +94,8 @@ pub fn mount_public_dir(root: &Path, public: &Path, cluster_id: &str) -> Result<
 /// # Errors
 /// The kernel refuses.
 pub fn unmount_public_dir(root: &Path) -> Result<()> {
-    match fs::read_link(root.join(RECORD)) {
-        Ok(public) if is_same(&public, root) && top_mount(&public).is_some() => {
+    match link_target(&root.join(RECORD))? {
+        Some(public) if is_same(&public, root)? && top_mount(&public)?.is_some() => {
             let moved = exclusive::leave(root);
             moved.with_context(|| format!("move the volumes from {} to {}", public.display(), root.display()))?;
             detach(&public)
@@ -106,9 +110,9 @@ pub fn unmount_public_dir(root: &Path) -> Result<()> {
 /// # Errors
 /// The kernel refuses.
 pub fn remove_public_dir(root: &Path, cluster_id: &str) -> Result<()> {
-    exclusive::leave_in_shims(root, cluster_id);
+    exclusive::leave_in_shims(root, cluster_id).context("keep the volumes of running Pods")?;
     unmount_public_dir(root)?;
-    let Ok(public) = fs::read_link(root.join(RECORD)) else { return Ok(()) };
+    let Some(public) = link_target(&root.join(RECORD))? else { return Ok(()) };
     if fs::remove_file(root.join(CREATED)).is_ok() {
         // Fails if something else has taken it since.
         drop(fs::remove_dir(public));
@@ -124,39 +128,38 @@ fn detach(public: &Path) -> Result<()> {
 
 /// An entry that shows that the directory is in use. Plugins that ran without a kubelet there leave only directories
 /// and their own sockets.
-fn foreign_entry(public: &Path) -> Option<PathBuf> {
+fn foreign_entry(public: &Path) -> io::Result<Option<PathBuf>> {
     let is_for_plugins = |path: &Path| RootDir::PLUGIN_ENTRIES.iter().any(|name| path.ends_with(name));
-    let mut level: Vec<PathBuf> = entries(public).filter(|path| !path.ends_with("lost+found")).collect();
+    let mut level = entries(public)?;
+    level.retain(|path| !path.ends_with("lost+found"));
     if let Some(entry) = level.iter().find(|path| !is_for_plugins(path)) {
-        return Some(entry.clone());
+        return Ok(Some(entry.clone()));
     }
-    if let Some(pod) = entries(&public.join("pods")).next() {
-        return Some(pod);
+    if let Some(pod) = entries(&public.join("pods"))?.pop() {
+        return Ok(Some(pod));
     }
     for _ in 0..2 {
-        level = level.iter().flat_map(|directory| entries(directory)).collect();
-        let is_kubelets = |path: &&PathBuf| path.ends_with("kubelet.sock") || path.ends_with("kubernetes.io");
-        if let Some(entry) = level.iter().find(|path| is_kubelets(path) || path.is_file()) {
-            return Some(entry.clone());
+        level = level.iter().map(|directory| entries(directory)).collect::<io::Result<Vec<_>>>()?.concat();
+        for path in &level {
+            if path.ends_with("kubelet.sock") || path.ends_with("kubernetes.io") || util::fs::is_file(path)? {
+                return Ok(Some(path.clone()));
+            }
         }
     }
-    None
+    Ok(None)
 }
 
-fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+fn identity(path: &Path) -> io::Result<Option<(u64, u64)>> {
+    Ok(util::fs::metadata(path)?.map(|file| (file.dev(), file.ino())))
 }
 
-fn identity(path: &Path) -> Option<(u64, u64)> {
-    fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))
+fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
+    let one = identity(one)?;
+    Ok(one.is_some() && one == identity(other)?)
 }
 
-fn is_same(one: &Path, other: &Path) -> bool {
-    identity(one).is_some_and(|one| Some(one) == identity(other))
-}
-
-fn top_mount(point: &Path) -> Option<mount_table::Mount> {
-    mount_table::read("thread-self").ok()?.into_iter().rfind(|mount| mount.point == point)
+fn top_mount(point: &Path) -> io::Result<Option<mount_table::Mount>> {
+    Ok(mount_table::read("thread-self")?.into_iter().rfind(|mount| mount.point == point))
 }
 
 #[cfg(test)]
@@ -177,7 +180,7 @@ mod tests {
                 Some(directory) => fs::create_dir_all(public.path().join(directory)).unwrap(),
                 None => fs::write(public.path().join(extra), "").unwrap(),
             }
-            foreign_entry(public.path()).map(|entry| entry.strip_prefix(public.path()).unwrap().to_owned())
+            foreign_entry(public.path()).unwrap().map(|entry| entry.strip_prefix(public.path()).unwrap().to_owned())
         };
         assert_eq!(foreign("pod-resources/"), None);
         for extra in ["config.yaml", "pki/", "pods/uid/", "plugins/kubernetes.io/", "plugins/nfs/state"] {

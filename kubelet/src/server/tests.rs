@@ -56,6 +56,7 @@ impl Listening {
         let machine = Machine::read(dir.path()).unwrap();
         let cgroups = Cgroups::detect(&config.cgroup_root, Default::default()).unwrap();
         let agent = Agent::new(config, Api::new().client(), Fake::new(), machine, cgroups, Plugins::default());
+        let agent = agent.unwrap();
         let server = Server::bind(agent, "127.0.0.1:0".parse().unwrap(), limits).await.unwrap();
         let (address, stop) = (server.address().unwrap(), CancellationToken::new());
         tokio::spawn(server.serve(stop.clone()));

@@ -154,7 +154,7 @@ async fn fetch_assigned(agent: &Agent, sharing: &Sharing, nodes: &Nodes) -> Vec<
     let own = sharing.node_name.as_str();
     let mut specs = sharing.catalog.select(|spec| placement::must_fetch(nodes, spec, own)).unwrap_or_default();
     // An origin with a record has the image, or is about to withdraw it. One without may have been reinstalled.
-    specs.retain(|spec| spec.node != own || sharing.local_tags.get(&spec.tag).is_none());
+    specs.retain(|spec| spec.node != own || matches!(sharing.local_tags.get(&spec.tag), Ok(None)));
     specs.sort_by_cached_key(|spec| Reverse(spec.shared_at.clone()));
     let mut failures = Vec::new();
     for spec in &specs {

@@ -1,9 +1,8 @@
 //! Records of the tags that were built or loaded on this node: one file each, written by commands and read by the
 //! kubelet. All calls block.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -70,13 +69,21 @@ impl LocalTags {
     }
 
     /// `None` also for a damaged record: the tag then counts as pulled.
-    pub fn get(&self, tag: &str) -> Option<LocalTag> {
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn get(&self, tag: &str) -> io::Result<Option<LocalTag>> {
         read(&self.path(tag))
     }
 
-    pub fn all(&self) -> Vec<LocalTag> {
-        let paths = fs::read_dir(&self.directory).into_iter().flatten().flatten().map(|entry| entry.path());
-        paths.filter(|path| path.extension().is_some_and(|it| it == "json")).filter_map(|path| read(&path)).collect()
+    /// All records but the damaged ones.
+    ///
+    /// # Errors
+    /// The directory or a file cannot be read.
+    pub fn all(&self) -> io::Result<Vec<LocalTag>> {
+        let paths = util::fs::list(&self.directory)?.into_iter().map(|entry| entry.path);
+        let records = paths.filter(|path| path.extension().is_some_and(|it| it == "json"));
+        records.filter_map(|path| read(&path).transpose()).collect()
     }
 
     /// Replaces the record of a tag.
@@ -95,14 +102,14 @@ impl LocalTags {
     pub fn swap(&self, old: &LocalTag, new: Option<&LocalTag>) -> io::Result<()> {
         let _lock = self.lock()?;
         match new {
-            _ if self.get(&old.spec.tag).as_ref() != Some(old) => Ok(()),
+            _ if self.get(&old.spec.tag)?.as_ref() != Some(old) => Ok(()),
             Some(new) => self.write(new),
             None => fs::remove_file(self.path(&old.spec.tag)),
         }
     }
 
     fn lock(&self) -> io::Result<Flock<File>> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+        util::fs::create_dir_all_with_mode(&self.directory, 0o700)?;
         Flock::lock(File::open(&self.directory)?, FlockArg::LockExclusive).map_err(|(_, errno)| errno.into())
     }
 
@@ -112,8 +119,8 @@ impl LocalTags {
     }
 }
 
-fn read(path: &Path) -> Option<LocalTag> {
-    serde_json::from_slice(&fs::read(path).ok()?).ok()
+fn read(path: &Path) -> io::Result<Option<LocalTag>> {
+    Ok(util::fs::read(path)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 
 #[cfg(test)]
@@ -135,8 +142,16 @@ mod tests {
         tags.put(&second).unwrap();
         tags.swap(&first, Some(&LocalTag { scope: Scope::Shared, ..first.clone() })).unwrap();
         tags.swap(&first, None).unwrap();
-        assert_eq!(tags.all(), std::slice::from_ref(&second));
+        assert_eq!(tags.all().unwrap(), std::slice::from_ref(&second));
         tags.swap(&second, None).unwrap();
-        assert_eq!(tags.get(&second.spec.tag), None);
+        assert_eq!(tags.get(&second.spec.tag).unwrap(), None);
+    }
+
+    #[test]
+    fn an_unreadable_record_is_not_absent() {
+        let directory = tempfile::tempdir().unwrap();
+        let tags = LocalTags::new(directory.path());
+        util::fs::create_dir_all(tags.path("app:1")).unwrap();
+        assert!(tags.get("app:1").is_err() && tags.all().is_err());
     }
 }

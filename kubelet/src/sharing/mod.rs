@@ -118,7 +118,7 @@ impl Sharing {
     pub async fn source(&self, runtime: &dyn Runtime, image: &str) -> cri::Result<Source> {
         let Some(tag) = whole_tag(image) else { return Ok(Source::Registry) };
         // Before the object: a record becomes `Shared` only after the object has been written.
-        let record = self.local_tags.get(&tag);
+        let record = self.local_tags.get(&tag).map_err(|error| cri::Error::Pull(error.to_string()))?;
         let lookup = self.catalog.lookup(&object_name(&tag, architecture())).await;
         let is_needed = record.is_some() || lookup == Lookup::Unknown;
         let tagged = if is_needed { runtime.image_status(image).await? } else { None };
@@ -137,21 +137,21 @@ impl Sharing {
     }
 
     /// IDs of the shared images whose origin is this node. It may have the only copy.
-    pub fn originals(&self) -> impl Iterator<Item = String> {
+    pub fn originals(&self) -> io::Result<Vec<String>> {
+        if let Some(specs) = self.catalog.select(|spec| spec.node == self.node_name) {
+            return Ok(specs.into_iter().map(|spec| spec.image_id).collect());
+        }
         // The disk may be full at a start during which the API server is unreachable.
-        let recorded = || {
-            let shared =
-                self.local_tags.all().into_iter().filter(|it| matches!(it.scope, Scope::Shared | Scope::Pushed));
-            shared.map(|record| record.spec).collect()
-        };
-        let specs = self.catalog.select(|spec| spec.node == self.node_name).unwrap_or_else(recorded);
-        specs.into_iter().map(|spec| spec.image_id)
+        let shared = self.local_tags.all()?.into_iter().filter(|it| matches!(it.scope, Scope::Shared | Scope::Pushed));
+        Ok(shared.map(|record| record.spec.image_id).collect())
     }
 
-    /// Whether an App may still need the image with this tag. True until the watch has listed the objects.
+    /// Whether an App may still need the image with this tag. True until the watch has listed the objects, and if
+    /// the tag's record cannot be read.
     pub fn is_kept_for_app(&self, tag: &str) -> bool {
         // The record first: it becomes `Shared` only after the object has been written.
-        self.local_tags.get(tag).is_some_and(|record| matches!(record.scope, Scope::Pending | Scope::Node))
+        let Ok(record) = self.local_tags.get(tag) else { return true };
+        record.is_some_and(|record| matches!(record.scope, Scope::Pending | Scope::Node))
             || self.catalog.select(|spec| spec.tag == tag).is_none_or(|found| !found.is_empty())
     }
 
@@ -173,8 +173,9 @@ impl Sharing {
         let start = || {
             let (sharing, spec) = (self.clone(), spec.clone());
             let task = task::spawn(async move {
+                // Also after a panic, which every later call would otherwise get as its result.
+                let _forget = task::defer(|| drop(sharing.fetches.lock().remove(&spec.image_id)));
                 let result = sharing.stopped.run_until_cancelled(sharing.ask_peers(&spec)).await;
-                sharing.fetches.lock().remove(&spec.image_id);
                 result.context("the kubelet is shutting down")?
             });
             let result = async { task.await? };

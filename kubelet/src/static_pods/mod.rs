@@ -30,10 +30,18 @@ impl Source {
 }
 
 /// All that a source has now; `None` if it cannot tell.
-pub type Listed = (Source, Option<Vec<Pod>>);
+pub type Listed = (Source, Option<Contents>);
+
+/// The Pods of one source.
+#[derive(Debug, Default)]
+pub struct Contents {
+    pub pods: Vec<Pod>,
+    /// The source has a manifest that this kubelet has never been able to read, so any running Pod may be its Pod.
+    pub is_partial: bool,
+}
 
 /// What each source of the configuration said last; `None` while it has not spoken.
-pub struct Manifests(BTreeMap<Source, Option<Vec<Pod>>>);
+pub struct Manifests(BTreeMap<Source, Option<Contents>>);
 
 impl Manifests {
     pub fn new(config: &Config) -> Self {
@@ -42,8 +50,8 @@ impl Manifests {
         Self(file.into_iter().chain(http).collect())
     }
 
-    pub fn set(&mut self, source: Source, pods: Vec<Pod>) {
-        self.0.insert(source, Some(pods));
+    pub fn set(&mut self, source: Source, contents: Contents) {
+        self.0.insert(source, Some(contents));
     }
 
     pub fn awaits(&self, source: Source) -> bool {
@@ -55,8 +63,13 @@ impl Manifests {
         self.0.keys().copied().filter(|source| self.awaits(*source))
     }
 
+    /// The sources that may have more Pods than are known.
+    pub fn incomplete(&self) -> impl Iterator<Item = Source> {
+        self.0.iter().filter(|(_, known)| known.as_ref().is_none_or(|it| it.is_partial)).map(|(source, _)| *source)
+    }
+
     pub fn pods(&self) -> impl Iterator<Item = &Pod> {
-        self.0.values().flatten().flatten()
+        self.0.values().flatten().flat_map(|contents| &contents.pods)
     }
 }
 

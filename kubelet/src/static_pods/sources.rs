@@ -1,5 +1,6 @@
 //! Where static Pods come from: files that inotify follows (`staticPodPath`), and a server (`staticPodURL`).
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -8,8 +9,9 @@ use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::inotify::{AddWatchFlags, InotifyEvent, WatchDescriptor};
 use tokio::sync::mpsc;
+use util::failures::Failures;
 
-use super::{Listed, Source, manifest};
+use super::{Contents, Listed, Source, manifest};
 use crate::config::ManifestUrl;
 use crate::inotify::Watch;
 
@@ -23,6 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a directory may be away before its Pods end: to put another in its place takes two steps.
 const REPLACING: Duration = Duration::from_secs(5);
 
+/// When a path or a manifest that could not be read is retried.
+const RETRY: Duration = Duration::from_secs(2);
+const WORK: &str = "read static Pods";
 const COMES_OR_GOES: AddWatchFlags =
     AddWatchFlags::IN_CREATE.union(AddWatchFlags::IN_MOVE).union(AddWatchFlags::IN_DELETE);
 
@@ -30,30 +35,51 @@ const COMES_OR_GOES: AddWatchFlags =
 ///
 /// # Errors
 /// Reading from inotify fails. Without an instance or a watch, the files are polled.
-pub async fn files(path: PathBuf, node_name: String, listed: mpsc::Sender<Listed>) -> anyhow::Result<()> {
+pub async fn files(
+    path: PathBuf,
+    node_name: String,
+    listed: mpsc::Sender<Listed>,
+    failures: Failures,
+) -> anyhow::Result<()> {
     let path = std::path::absolute(&path).with_context(|| format!("finding {}", path.display()))?;
-    let only = path.is_file().then_some(path.as_path());
+    let only = loop {
+        if let Some(is_file) = failures.track(WORK, util::fs::is_file(&path)) {
+            break is_file.then_some(path.as_path());
+        }
+        if listed.send((Source::File, None)).await.is_err() {
+            return Ok(());
+        }
+        tokio::time::sleep(RETRY).await;
+    };
     let dir = only.and_then(Path::parent).unwrap_or(&path);
-    if let Err(error) = fs::create_dir_all(dir) {
+    if let Err(error) = util::fs::create_dir_all(dir) {
         tracing::warn!(dir = %dir.display(), %error, "creating the static Pod directory failed");
     }
-    let mut directory = Directory { path: dir, watch: None, above: None, is_watched: true };
+    let mut directory = Directory { path: dir, watch: None, above: None, is_watched: true, known: BTreeMap::new() };
     // Since when it is away.
     let mut missed = None;
     loop {
         let (pods, again) = match directory.read(only, &node_name) {
-            Ok(pods) => {
+            Ok((contents, errors)) => {
                 missed = None;
-                (Some(pods), (!directory.is_watched).then_some(POLL_INTERVAL))
+                // An invalid manifest stays so until inotify reports a change.
+                let retry = errors.iter().any(anyhow::Error::is::<io::Error>).then_some(RETRY);
+                failures.track(WORK, errors.into_iter().next().map_or(Ok(()), Err));
+                (Some(contents), retry.or((!directory.is_watched).then_some(POLL_INTERVAL)))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                failures.clear(WORK);
                 match REPLACING.checked_sub(missed.get_or_insert_with(Instant::now).elapsed()) {
                     Some(left) => (None, Some(left)),
-                    None => (Some(Vec::new()), Some(AGAIN)),
+                    None => {
+                        directory.known.clear();
+                        (Some(Contents::default()), Some(AGAIN))
+                    }
                 }
             }
             Err(error) => {
                 tracing::warn!(dir = %dir.display(), %error, "reading static Pods failed; keeping the current ones");
+                failures.track(WORK, Err::<(), _>(format!("list {}: {error}", dir.display())));
                 (None, Some(AGAIN))
             }
         };
@@ -75,28 +101,35 @@ struct Directory<'a> {
     above: Option<WatchDescriptor>,
     /// Whether everything that was last read has a watch.
     is_watched: bool,
+    /// The Pods of each manifest when it was last valid.
+    known: BTreeMap<PathBuf, Vec<Pod>>,
 }
 
 impl Directory<'_> {
     /// The Pods of all its manifests, or `only` of one. What is read is watched from then on.
-    fn read(&mut self, only: Option<&Path>, node_name: &str) -> io::Result<Vec<Pod>> {
+    ///
+    /// A manifest that is unreadable or invalid keeps its last Pods, and its error is returned beside them.
+    fn read(&mut self, only: Option<&Path>, node_name: &str) -> io::Result<(Contents, Vec<anyhow::Error>)> {
         let (path, was_watched) = (self.path, std::mem::replace(&mut self.is_watched, true));
         self.watch = self.watch.take().or_else(|| Watch::new().ok());
         self.above = path.parent().and_then(|parent| self.add_watch(parent, COMES_OR_GOES));
         self.add_watch(path, AddWatchFlags::IN_CLOSE_WRITE | COMES_OR_GOES);
-        let mut pods = Vec::new();
+        let (mut known, mut errors, mut is_partial) = (BTreeMap::new(), Vec::new(), false);
         for file in manifests(self.path)?.iter().filter(|file| only.is_none_or(|only| only == *file)) {
-            match self.manifest(file, node_name) {
-                Ok(read) => pods.extend(read),
-                Err(error) => tracing::warn!(path = %file.display(), "invalid static Pod manifest: {error:#}"),
-            }
+            let pods = self.manifest(file, node_name).map(Some).unwrap_or_else(|error| {
+                errors.push(error.context(format!("manifest {}", file.display())));
+                self.known.get(file).cloned()
+            });
+            is_partial |= pods.is_none();
+            known.extend(pods.map(|pods| (file.clone(), pods)));
         }
         // Files that could not be read because the directory has just been moved are not gone.
         fs::read_dir(self.path)?;
         if was_watched && !self.is_watched {
             tracing::warn!(dir = %path.display(), "cannot watch static Pods with inotify; polling");
         }
-        Ok(pods)
+        self.known = known;
+        Ok((Contents { pods: self.known.values().flatten().cloned().collect(), is_partial }, errors))
     }
 
     fn add_watch(&mut self, path: &Path, flags: AddWatchFlags) -> Option<WatchDescriptor> {
@@ -109,12 +142,15 @@ impl Directory<'_> {
     }
 
     fn manifest(&mut self, file: &Path, node_name: &str) -> anyhow::Result<Vec<Pod>> {
-        if file.is_symlink() {
+        if !util::fs::is_file(file)? {
+            return Ok(Vec::new());
+        }
+        if util::fs::symlink_metadata(file)?.is_some_and(|found| found.is_symlink()) {
             // What a link leads to changes without the directory.
             let gone = AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF;
             self.add_watch(file, AddWatchFlags::IN_CLOSE_WRITE | gone);
         }
-        manifest::read(&fs::read(file).context("reading the file")?, Source::File, node_name)
+        util::fs::read(file)?.map_or(Ok(Vec::new()), |text| manifest::read(&text, Source::File, node_name))
     }
 
     async fn changed(&self) -> io::Result<()> {
@@ -126,12 +162,12 @@ impl Directory<'_> {
     }
 }
 
-/// The files of a directory by name, but for those that editors leave.
+/// The entries of a directory by name, but for those that editors leave.
 fn manifests(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found: Vec<PathBuf> = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?;
     found.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        path.is_file() && !name.starts_with('.') && !name.ends_with('~')
+        !name.starts_with('.') && !name.ends_with('~')
     });
     found.sort();
     Ok(found)
@@ -147,7 +183,7 @@ pub async fn server(from: ManifestUrl, node_name: String, listed: mpsc::Sender<L
     loop {
         match ask(http.get(from.url.clone()).headers(from.headers.clone()), &node_name).await {
             Ok(pods) => {
-                if listed.send((Source::Http, Some(pods))).await.is_err() {
+                if listed.send((Source::Http, Some(Contents { pods, is_partial: false }))).await.is_err() {
                     return Ok(());
                 }
             }
@@ -162,4 +198,32 @@ async fn ask(request: outbound::RequestBuilder, node_name: &str) -> anyhow::Resu
     ensure!(answer.status() == http::StatusCode::OK, "the server returned {}", answer.status());
     let text = outbound::read(&mut answer, LARGEST).await?;
     manifest::read(&text, Source::Http, node_name)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test]
+    async fn a_broken_manifest_keeps_its_pod() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("a.yaml");
+        let open = || Directory { path: dir.path(), watch: None, above: None, is_watched: true, known: <_>::default() };
+        let read = |directory: &mut Directory<'_>| {
+            let (contents, errors) = directory.read(None, "n1").unwrap();
+            (contents.pods.len(), contents.is_partial, errors.len())
+        };
+        let mut directory = open();
+        fs::write(&file, "{metadata: {name: a}, spec: {containers: [{name: c, image: i}]}}").unwrap();
+        assert_eq!(read(&mut directory), (1, false, 0));
+        fs::write(&file, "{metadata: [").unwrap();
+        assert_eq!(read(&mut directory), (1, false, 1));
+        fs::remove_file(&file).unwrap();
+        std::os::unix::fs::symlink(&file, &file).unwrap();
+        assert_eq!(read(&mut directory), (1, false, 1));
+        assert_eq!(read(&mut open()), (0, true, 1), "after a restart");
+        fs::remove_file(&file).unwrap();
+        assert_eq!(read(&mut directory), (0, false, 0));
+    }
 }

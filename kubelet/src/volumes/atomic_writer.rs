@@ -124,7 +124,7 @@ fn fill(dir: &Path, files: &Cleaned<'_>, gid: Option<u32>) -> io::Result<()> {
     for (path, content) in files {
         let target = dir.join(path);
         if let Some(parent) = target.parent().filter(|parent| *parent != dir) {
-            fs::create_dir_all(parent)?;
+            util::fs::create_dir_all(parent)?;
         }
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&target)?;
         file.write_all(&content.data)?;

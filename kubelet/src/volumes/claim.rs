@@ -151,7 +151,7 @@ async fn mount(
         return dirs::host_path(&agent.config, host).await.map_err(failed);
     }
     if let Some(local) = &source.local {
-        let moved = local_storage::moved(&agent.config, found, local).await;
+        let moved = local_storage::moved(&agent.config, found, local).await.map_err(failed)?;
         return local::set_up(agent, pod, &name, moved.as_ref().unwrap_or(local), found, read_only).await;
     }
     if let Some(nfs) = &source.nfs {

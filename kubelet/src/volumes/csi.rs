@@ -72,11 +72,11 @@ pub(super) fn set_up<'a>(
 async fn change_ownership_once(agent: &Agent, pod: &Pod, spec: &Spec, path: &Path) -> Result<(), String> {
     let directory = agent.config.pod_dir(spec::uid(pod)).join("fs-group");
     let (marker, boot) = (directory.join(spec.escaped_name()), agent.machine.boot_id.clone());
-    if fs::read_to_string(&marker).is_ok_and(|applied| applied == boot) {
+    if util::fs::read(&marker).map_err(|error| error.to_string())?.is_some_and(|applied| applied == boot.as_bytes()) {
         return Ok(());
     }
     ownership::give_to_pod(agent, pod, path).await?;
-    let write = move || fs::create_dir_all(directory).and_then(|()| fs::write(marker, boot));
+    let write = move || util::fs::create_dir_all(directory).and_then(|()| fs::write(marker, boot));
     blocking(move || write().map_err(|error| format!("record the change of ownership: {error}"))).await
 }
 

@@ -17,14 +17,14 @@ use super::{blocking, huge_pages};
 /// Creates the root directory of a volume, which has its mode and group from the moment when it is there. What is
 /// created in it inherits the group.
 pub(super) fn make_root(path: &Path, mode: u32, group: Option<u32>) -> Result<(), String> {
-    if path.is_dir() {
+    if util::fs::is_dir(path).map_err(|e| e.to_string())? {
         // A container may have changed its mode.
         return Ok(());
     }
     let failed = |e: std::io::Error| format!("making directory {}: {e}", path.display());
     // No volume's name has such an ending.
     let fresh = path.with_extension("new~");
-    fs::create_dir_all(&fresh).map_err(failed)?;
+    util::fs::create_dir_all(&fresh).map_err(failed)?;
     if group.is_some() {
         chown(&fresh, None, group).map_err(failed)?;
     }
@@ -60,10 +60,10 @@ pub(super) async fn empty_dir(
 }
 
 fn tmpfs(path: &Path, size: i64, group: Option<u32>) -> Result<(), String> {
-    if super::teardown::is_mount(path) {
+    if super::teardown::is_mount(path)? {
         return Ok(());
     }
-    fs::create_dir_all(path).map_err(|e| format!("making directory {}: {e}", path.display()))?;
+    util::fs::create_dir_all(path).map_err(|e| format!("making directory {}: {e}", path.display()))?;
     let mut options = group.map_or("mode=01777".to_owned(), |group| format!("mode=03777,gid={group}"));
     if size > 0 {
         options.push_str(&format!(",size={size}"));
@@ -89,7 +89,7 @@ pub(super) async fn host_path(config: &Config, source: &HostPathVolumeSource) ->
 
 /// Upstream's check of `hostPath.type`; the OrCreate types make what is missing.
 fn check_type(path: &Path, kind: &str) -> Result<(), String> {
-    let meta = fs::metadata(path).ok();
+    let meta = if kind.is_empty() { None } else { util::fs::metadata(path).map_err(|e| e.to_string())? };
     let shown = path.display();
     let is = |ok: bool, what: &str| {
         if ok { Ok(()) } else { Err(format!("hostPath type check failed: {shown} is not {what}")) }
@@ -98,7 +98,7 @@ fn check_type(path: &Path, kind: &str) -> Result<(), String> {
     match kind {
         "" => Ok(()),
         "DirectoryOrCreate" if meta.is_none() => {
-            fs::create_dir_all(path).map_err(|e| format!("making directory {shown}: {e}"))?;
+            util::fs::create_dir_all(path).map_err(|e| format!("making directory {shown}: {e}"))?;
             set_mode(path, 0o755)
         }
         "DirectoryOrCreate" | "Directory" => is(test(fs::FileType::is_dir), "a directory"),

@@ -1,5 +1,6 @@
 //! The machine's own programs that mount, check and make file systems. Each ends with the future that waits for it.
 
+use std::io::{self, Read as _};
 use std::path::Path;
 use std::process::Stdio;
 
@@ -57,7 +58,8 @@ pub(super) async fn mount(kind: &str, source: &str, target: &Path, options: &[St
 /// # Errors
 /// There is something else on it, it cannot be read, or not be mended.
 pub(super) async fn prepare_device(device: &str, wanted: Option<&str>, is_writable: bool) -> Result<String, String> {
-    let found = run("blkid", &["-p", "-s", "TYPE", "-s", "PTTYPE", "-o", "export", device]).await?;
+    let probe = ["-p", "-s", "TYPE", "-s", "PTTYPE", "-o", "export", device];
+    let found = run("blkid", &probe).await?;
     let value = |key: &str| found.output.lines().find_map(|line| line.strip_prefix(key)).map(str::to_owned);
     if value("PTTYPE=").is_some() {
         return Err(format!("failed to mount unformatted volume: {device} has a partition table"));
@@ -82,6 +84,13 @@ pub(super) async fn prepare_device(device: &str, wanted: Option<&str>, is_writab
     if !is_writable {
         return Err(format!("cannot mount unformatted disk {device} as it is in read-only mode"));
     }
+    // blkid also exits with 2 if it cannot read the device. So read it here, and ask blkid again.
+    let path = device.to_owned();
+    super::blocking(move || read_start(&path).map_err(|error| format!("reading {path}: {error}"))).await?;
+    let again = run("blkid", &probe).await?;
+    if again.code != Some(2) || !again.output.is_empty() {
+        return Err(format!("detecting the file system on {device} failed: {}: {}", again.why(), again.output));
+    }
     let kind = wanted.filter(|kind| !kind.is_empty()).unwrap_or("ext4");
     let arguments: &[&str] = if kind.starts_with("ext") { &["-F", "-m0", device] } else { &[device] };
     let made = run(&format!("mkfs.{kind}"), arguments).await?;
@@ -93,6 +102,11 @@ pub(super) async fn prepare_device(device: &str, wanted: Option<&str>, is_writab
         ));
     }
     Ok(kind.to_owned())
+}
+
+/// Reads the first MiB of a device, where file systems have their superblocks. Blocks.
+fn read_start(device: &str) -> io::Result<()> {
+    io::copy(&mut std::fs::File::open(device)?.take(1 << 20), &mut io::sink()).map(drop)
 }
 
 #[cfg(test)]
@@ -108,6 +122,14 @@ mod tests {
         let error = prepare_device(device.path().to_str().unwrap(), None, false).await.unwrap_err();
         assert!(error.starts_with("cannot mount unformatted disk"), "{error}");
         assert!(std::fs::read(device.path()).unwrap().iter().all(|byte| *byte == 0));
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn an_unreadable_device_is_not_formatted() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = prepare_device(dir.path().to_str().unwrap(), Some("no-such-kind"), true).await.unwrap_err();
+        assert!(!error.contains("mkfs"), "{error}");
     }
 
     #[tokio::test]

@@ -36,10 +36,10 @@ pub(super) fn page_size(pod: &Pod, medium: &str) -> Result<Option<i64>, String> 
 
 /// Mounts a hugetlbfs unless one is there. It has no size, because the containers' cgroups limit the pages. Blocks.
 pub(super) fn set_up(path: &Path, page_size: i64, group: Option<u32>) -> Result<(), String> {
-    if teardown::is_mount(path) {
+    if teardown::is_mount(path)? {
         return Ok(());
     }
-    fs::create_dir_all(path).map_err(|error| format!("creating {}: {error}", path.display()))?;
+    util::fs::create_dir_all(path).map_err(|error| format!("creating {}: {error}", path.display()))?;
     let owner = group.map(|group| format!(",mode=0775,gid={group}")).unwrap_or_default();
     let options = format!("pagesize={page_size}{owner}");
     mount(Some("nodev"), path, Some("hugetlbfs"), MsFlags::empty(), Some(options.as_str()))

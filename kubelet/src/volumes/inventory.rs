@@ -63,13 +63,17 @@ impl MountedVolume {
             _ => UNKNOWN_PLUGIN,
         };
         // Unlike a Pod's mount, the volume's own directory stays when that Pod ends during a scan.
-        let directory = local_storage::directory(config, volume).filter(|path| !path.is_file());
+        // After an error, the Pod's mount is measured.
+        let directory =
+            local_storage::directory(config, volume).filter(|path| !util::fs::is_file(path).unwrap_or(false));
         let is_block = spec.is_some_and(|spec| spec.volume_mode.as_deref() == Some("Block"));
         let claim = (!is_block).then(|| Claim {
             name: claim.name_any(),
             uid: claim.uid().unwrap_or_default(),
             is_local_path: directory.is_some(),
-            path: directory.filter(|directory| directory.is_dir()).unwrap_or_else(|| path.to_owned()),
+            path: directory
+                .filter(|directory| util::fs::is_dir(directory).unwrap_or(false))
+                .unwrap_or_else(|| path.to_owned()),
             size: size(claim),
         });
         let group = volume.annotations().get(GROUP_ANNOTATION).and_then(|group| group.parse().ok());

@@ -114,7 +114,8 @@ pub(super) async fn set_up(
 
 /// An existing link is kept, because a PersistentVolume's path cannot change.
 fn link_device(device: &Path, link: &Path) -> Result<(), String> {
-    match link.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| std::os::unix::fs::symlink(device, link)) {
+    let parent = link.parent().map_or(Ok(()), util::fs::create_dir_all);
+    match parent.and_then(|()| std::os::unix::fs::symlink(device, link)) {
         Err(_) if link.is_symlink() => Ok(()),
         created => created.map_err(|error| format!("creating the link {}: {error}", link.display())),
     }
@@ -133,7 +134,8 @@ async fn give_to_pod(agent: &Agent, pod: &Pod, name: &str, target: &Path, read_o
     let (root, pods) = (target.to_owned(), agent.config.pods_dir());
     let uid = spec::uid(pod).to_owned();
     let (is_shared, has) = blocking(move || {
-        let (root, pods) = (teardown::as_in_mount_table(&root), teardown::as_in_mount_table(&pods));
+        let resolve = |path: &Path| teardown::as_in_mount_table(path).map_err(|e| format!("reading mounts: {e}"));
+        let (root, pods) = (resolve(&root)?, resolve(&pods)?);
         let own = pods.join(uid);
         let table = fs::read_to_string("/proc/self/mountinfo").map_err(|e| format!("reading mounts: {e}"))?;
         let meta = fs::metadata(&root).map_err(|e| format!("reading {}: {e}", root.display()))?;
@@ -171,13 +173,13 @@ fn look(path: &Path, is_local_path: bool) -> Result<(Found, Identity), String> {
 /// Whether a volume is mounted and all was done with it; otherwise it begins anew, with an empty directory.
 fn is_there(target: &Path) -> Result<bool, String> {
     let mark = mark(target);
-    if teardown::is_mount(target) {
-        if !mark.exists() {
+    if teardown::is_mount(target)? {
+        if !util::fs::exists(&mark).map_err(|e| e.to_string())? {
             return Ok(true);
         }
         teardown::unmount(target)?;
     }
-    let made = fs::create_dir_all(target).and_then(|()| fs::write(&mark, ""));
+    let made = util::fs::create_dir_all(target).and_then(|()| fs::write(&mark, ""));
     made.map_err(|e| format!("making directory {}: {e}", target.display())).map(|()| false)
 }
 

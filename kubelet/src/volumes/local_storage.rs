@@ -80,8 +80,10 @@ pub(super) async fn moved(
     config: &Config,
     volume: &PersistentVolume,
     source: &LocalVolumeSource,
-) -> Option<LocalVolumeSource> {
-    let path = directory(config, volume)?;
-    let is_moved = path != Path::new(&source.path) && tokio::fs::try_exists(&path).await.ok()?;
-    is_moved.then(|| LocalVolumeSource { path: path.to_string_lossy().into_owned(), ..source.clone() })
+) -> Result<Option<LocalVolumeSource>, String> {
+    let Some(path) = directory(config, volume).filter(|path| path != Path::new(&source.path)) else { return Ok(None) };
+    // After an error, the old location must not be used: it may hold an outdated copy.
+    let is_moved =
+        tokio::fs::try_exists(&path).await.map_err(|error| format!("inspect {}: {error}", path.display()))?;
+    Ok(is_moved.then(|| LocalVolumeSource { path: path.to_string_lossy().into_owned(), ..source.clone() }))
 }

@@ -1,9 +1,8 @@
 //! Mount points inside a ConfigMap, Secret, projected or downward API volume. The runtime cannot create them, because
 //! it mounts such a volume read-only.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Component, Path};
 
 use k8s_openapi::api::core::v1::Volume;
@@ -27,7 +26,8 @@ pub fn create_mount_points(mounts: &[Mount], accepts: impl Fn(usize) -> bool) ->
         });
         let closest = parents.min_by_key(|(_, _, rest)| rest.components().count());
         if let Some((_, volume, rest)) = closest.filter(|(index, ..)| accepts(*index)) {
-            create(volume, rest, Path::new(&inner.host_path).is_file())
+            util::fs::is_file(&inner.host_path)
+                .and_then(|is_file| create(volume, rest, is_file))
                 .map_err(|error| format!("cannot create the mount point {}: {error}", inner.container_path))?;
         }
     }
@@ -38,11 +38,12 @@ fn create(volume: &Path, rest: &Path, is_file: bool) -> io::Result<()> {
     let is_plain = |part: Component<'_>| !part.as_os_str().as_encoded_bytes().starts_with(b"..");
     let (target, first) = (volume.join(rest), rest.iter().next().unwrap_or_default());
     // A link leads to the volume's own files, which each update replaces.
-    if !rest.components().all(is_plain) || volume.join(first).is_symlink() || fs::exists(&target)? {
+    let is_link = || util::fs::symlink_metadata(volume.join(first)).map(|it| it.is_some_and(|it| it.is_symlink()));
+    if !rest.components().all(is_plain) || is_link()? || fs::exists(&target)? {
         return Ok(());
     }
     let directory = if is_file { target.parent().unwrap_or(volume) } else { &target };
-    DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
+    util::fs::create_dir_all_with_mode(directory, 0o755)?;
     if is_file { File::create(&target).map(drop) } else { Ok(()) }
 }
 

@@ -20,10 +20,11 @@ pub(super) async fn set_up(
     let target = dir(agent, pod, "nfs", name);
     let made = target.clone();
     let there = blocking(move || {
-        if teardown::is_mount(&made) {
+        if teardown::is_mount(&made)? {
             return Ok(true);
         }
-        std::fs::create_dir_all(&made).map_err(|e| format!("making directory {}: {e}", made.display())).map(|()| false)
+        util::fs::create_dir_all(&made).map_err(|e| format!("making directory {}: {e}", made.display()))?;
+        Ok(false)
     });
     if there.await? {
         return Ok(target);

@@ -17,9 +17,9 @@ use crate::spec;
 /// # Errors
 /// It cannot be made, or may not be mounted.
 pub fn mount_secrets(config: &Config) -> io::Result<()> {
-    fs::create_dir_all(config.secrets_dir())?;
+    util::fs::create_dir_all(config.secrets_dir())?;
     let dir = config.secrets_dir().canonicalize()?;
-    if is_mount(&dir) {
+    if is_mount(&dir).map_err(io::Error::other)? {
         return Ok(());
     }
     Ok(unswappable_tmpfs(&dir, "mode=0755")?)
@@ -45,17 +45,17 @@ pub(super) fn place(config: &Config, pod: &Pod, volume: &Volume) -> Option<PathB
 /// Lets `usual` lead to the place in memory, if there is one; where the files are to be.
 pub(super) fn lead(usual: PathBuf, in_memory: Option<PathBuf>) -> Result<PathBuf, String> {
     let Some(place) = in_memory else { return Ok(usual) };
-    match usual.symlink_metadata() {
+    match util::fs::symlink_metadata(&usual).map_err(|error| error.to_string())? {
         // An earlier version's, which containers have mounted.
-        Ok(found) if found.is_dir() => return Ok(usual),
-        Ok(_) if fs::read_link(&usual).is_ok_and(|target| target == place) => {}
+        Some(found) if found.is_dir() => return Ok(usual),
+        Some(_) if fs::read_link(&usual).is_ok_and(|target| target == place) => {}
         _ => link(&usual, &place).map_err(|error| format!("making the link {}: {error}", usual.display()))?,
     }
     Ok(place)
 }
 
 fn link(usual: &Path, place: &Path) -> io::Result<()> {
-    usual.parent().map_or(Ok(()), fs::create_dir_all)?;
+    usual.parent().map_or(Ok(()), util::fs::create_dir_all)?;
     // It leads to where the tmpfs was mounted before.
     drop(fs::remove_file(usual));
     std::os::unix::fs::symlink(place, usual)

@@ -20,7 +20,7 @@ use crate::spec;
 /// # Errors
 /// It cannot be made, or may not be mounted.
 pub fn share_mounts(dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
+    util::fs::create_dir_all(dir)?;
     let dir = dir.canonicalize()?;
     let table = fs::read_to_string("/proc/self/mountinfo")?;
     let Some((point, is_shared)) = mount_of(&table, &dir) else { return Ok(()) };

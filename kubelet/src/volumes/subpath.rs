@@ -79,9 +79,9 @@ pub fn bind(volume: &Path, sub: &str, target: &Path, propagation: Propagation) -
     // What the container's last run had may be gone since, as a ConfigMap's file is after each change.
     teardown::remove(target)?;
     if let Some(parent) = target.parent() {
-        fs::create_dir_all(parent).map_err(|e| failed("making the mount point", &e))?;
+        util::fs::create_dir_all(parent).map_err(|e| failed("making the mount point", &e))?;
     }
-    let made = if is_dir { fs::create_dir_all(target) } else { fs::File::create(target).map(drop) };
+    let made = if is_dir { util::fs::create_dir_all(target) } else { fs::File::create(target).map(drop) };
     made.map_err(|e| failed("making the mount point", &e))?;
     attach(&opened, target, propagation).map_err(|e| failed("mounting", &e))?;
     kubelet_runtime::faults::here("subPath mounted");
@@ -221,12 +221,12 @@ mod tests {
                 bind(&volume, "sub", &target, propagation).unwrap();
                 if propagation == Propagation::HostToContainer {
                     mount::unswappable_tmpfs(&later, "size=1m")?;
-                    assert!(teardown::is_mount(&target.join("disk")) && teardown::is_mount(&target.join("later")));
+                    assert!(["disk", "later"].iter().all(|name| teardown::is_mount(&target.join(name)).unwrap()));
                 }
                 teardown::remove(&target).unwrap();
-                assert!(teardown::is_mount(&disk) && !public.join("target").exists(), "{propagation:?}");
+                assert!(teardown::is_mount(&disk).unwrap() && !public.join("target").exists(), "{propagation:?}");
             }
-            assert!(teardown::is_mount(&later));
+            assert!(teardown::is_mount(&later).unwrap());
             Ok(())
         })
         .unwrap();

@@ -15,7 +15,8 @@ use super::blocking;
 
 /// Mount points at or below a directory, the deepest first.
 fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let table = fs::read_to_string("/proc/thread-self/mountinfo")?;
+    let table = fs::read("/proc/thread-self/mountinfo")?;
+    let table = String::from_utf8_lossy(&table);
     let mut found: Vec<PathBuf> =
         table.lines().filter_map(mount_point).filter(|point| point.starts_with(dir)).collect();
     found.order_by_key(|point| std::cmp::Reverse(point.components().count()));
@@ -43,21 +44,22 @@ pub fn unescape(field: &str) -> Option<PathBuf> {
 
 /// A path with the links above it resolved, as when the data directory is a link to another disk. The path itself is
 /// not examined, because a mount there may hang.
-pub(super) fn as_in_mount_table(path: &Path) -> PathBuf {
-    let resolved = path.parent().and_then(|parent| Some(parent.canonicalize().ok()?.join(path.file_name()?)));
-    resolved.unwrap_or_else(|| path.to_owned())
+pub(super) fn as_in_mount_table(path: &Path) -> io::Result<PathBuf> {
+    let Some((parent, name)) = path.parent().zip(path.file_name()) else { return Ok(path.to_owned()) };
+    Ok(util::fs::optional(parent.canonicalize())?.map_or_else(|| path.to_owned(), |parent| parent.join(name)))
 }
 
 /// Whether something is mounted exactly there.
-pub(super) fn is_mount(path: &Path) -> bool {
-    let path = as_in_mount_table(path);
-    mounts_below(&path).is_ok_and(|list| list.contains(&path))
+pub(super) fn is_mount(path: &Path) -> Result<bool, String> {
+    let found = as_in_mount_table(path).and_then(|path| Ok(mounts_below(&path)?.contains(&path)));
+    found.map_err(|e| format!("reading mounts at {}: {e}", path.display()))
 }
 
 /// Takes away every mount at or below a path.
 pub(super) fn unmount(dir: &Path) -> Result<(), String> {
     let read = || {
-        mounts_below(&as_in_mount_table(dir)).map_err(|e| format!("reading mounts below {}: {e}", dir.display()))
+        let found = as_in_mount_table(dir).and_then(|dir| mounts_below(&dir));
+        found.map_err(|e| format!("reading mounts below {}: {e}", dir.display()))
     };
     let mut mounts = read()?;
     loop {
@@ -105,7 +107,8 @@ pub(super) fn remove(dir: &Path) -> Result<(), String> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other.map_err(failed)?,
     };
-    if dir.join("volume-subpaths").exists() || dir.iter().any(|part| part == "volume-subpaths") {
+    let is_sub_path = dir.iter().any(|part| part == "volume-subpaths");
+    if is_sub_path || util::fs::exists(dir.join("volume-subpaths")).map_err(failed)? {
         detach_sub_paths(&dir).map_err(failed)?;
     }
     unmount(&dir)?;
@@ -161,5 +164,14 @@ mod tests {
     fn mountinfo_escapes() {
         let line = "36 35 98:0 / /mnt/a\\040b rw,noatime shared:1 - ext3 /dev/root rw";
         assert_eq!(mount_point(line), Some(PathBuf::from("/mnt/a b")));
+    }
+
+    #[test]
+    fn a_path_that_cannot_be_resolved_may_be_a_mount() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        std::os::unix::fs::symlink("loop", dir.path().join("loop"))?;
+        assert!(is_mount(&dir.path().join("loop/volume")).is_err());
+        assert_eq!(is_mount(&dir.path().join("absent/volume")), Ok(false));
+        Ok(())
     }
 }

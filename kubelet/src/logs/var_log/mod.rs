@@ -52,7 +52,7 @@ impl VarLog {
         self.source.with_file_name("containers")
     }
 
-    fn is_mounted(&self) -> bool {
+    fn is_mounted(&self) -> io::Result<bool> {
         is_same_directory(&self.pods(), &self.source)
     }
 
@@ -62,7 +62,7 @@ impl VarLog {
     /// # Errors
     /// Another kubelet or cluster has the paths, which are then left as they are, or /var/log cannot be written.
     pub fn publish(&self, cluster_id: &str) -> Result<()> {
-        if self.is_mounted() {
+        if self.is_mounted()? {
             self.create_directories()?;
             self.remove_dangling_links()?;
         } else {
@@ -73,9 +73,9 @@ impl VarLog {
             self.remove_dangling_links()?;
             self.mount(cluster_id)?;
         }
-        for link in entries(&self.own_links()) {
-            if let (Some(name), Ok(log)) = (link.file_name(), link.read_link())
-                && log.exists()
+        for link in entries(&self.own_links())? {
+            if let (Some(name), Some(log)) = (link.file_name(), link_target(&link)?)
+                && util::fs::exists(&log)?
             {
                 self.link(name, &log).with_context(|| format!("create a link in {}", self.containers().display()))?;
             }
@@ -89,7 +89,7 @@ impl VarLog {
     /// The kernel refuses.
     pub fn unmount(&self) -> Result<()> {
         // The log directory may also be a link to /var/log/pods, which is then no mount.
-        if self.is_mounted() && mount_at(&self.pods()).is_some() { self.detach() } else { Ok(()) }
+        if self.is_mounted()? && mount_at(&self.pods())?.is_some() { self.detach() } else { Ok(()) }
     }
 
     /// Removes this node's mount and links, and the directories that it created if they are empty.
@@ -97,16 +97,18 @@ impl VarLog {
     /// # Errors
     /// The mount or a link cannot be removed.
     pub fn remove(&self) -> Result<()> {
-        let was_mounted = self.is_mounted();
+        let was_mounted = self.is_mounted()?;
         self.unmount()?;
-        let is_own = |link: &PathBuf| link.file_name().is_some_and(|name| self.own_links().join(name).is_symlink());
-        for link in self.dangling_links().filter(|link| was_mounted || is_own(link)) {
+        let own = entries(&self.own_links())?;
+        let is_own = |link: &PathBuf| own.iter().any(|own| own.file_name() == link.file_name());
+        let dangling = if was_mounted || !own.is_empty() { self.dangling_links()? } else { Vec::new() };
+        for link in dangling.into_iter().filter(|link| was_mounted || is_own(link)) {
             links::remove_if_present(&link).with_context(|| format!("remove {}", link.display()))?;
         }
         // Otherwise another node has taken the paths since.
         if self.require_unused().is_ok() {
             let record = self.source.with_file_name(CREATED);
-            let created = fs::read_to_string(&record).unwrap_or_default();
+            let created = util::fs::read_to_string(&record)?.unwrap_or_default();
             for name in ["pods", "containers"].into_iter().filter(|name| created.lines().any(|line| line == *name)) {
                 // Fails if another program has put files there.
                 drop(fs::remove_dir(self.root.join(name)));
@@ -135,26 +137,27 @@ impl VarLog {
     fn require_unused(&self) -> Result<()> {
         let (pods, containers) = (self.pods(), self.containers());
         for path in [&pods, &containers] {
-            if let Ok(target) = path.read_link() {
+            if let Some(target) = link_target(path)? {
                 bail!("{} is a symbolic link to {}", path.display(), target.display());
             }
-            if path.exists() && !path.is_dir() {
+            if util::fs::metadata(path)?.is_some_and(|found| !found.is_dir()) {
                 bail!("{} is not a directory", path.display());
             }
         }
-        if let Some(mount) = mount_at(&pods) {
+        if let Some(mount) = mount_at(&pods)? {
             bail!(
                 "{} is in use by another kubelet or cluster: {} is mounted there",
                 pods.display(),
                 mount.root.display()
             );
         }
-        if is_same_directory(&containers, &self.own_links()) {
+        if is_same_directory(&containers, &self.own_links())? {
             bail!("{} is a mount of {}", containers.display(), self.own_links().display());
         }
         let is_log = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "log");
-        let logs = entries(&containers).filter(|path| is_log(path) && !self.is_dangling(path));
-        match entries(&pods).chain(logs).next() {
+        let dangling = self.dangling_links()?;
+        let logs = entries(&containers)?.into_iter().filter(|path| is_log(path) && !dangling.contains(path));
+        match entries(&pods)?.into_iter().chain(logs).next() {
             Some(entry) => bail!("{} belongs to another kubelet or cluster", entry.display()),
             None => Ok(()),
         }
@@ -164,9 +167,9 @@ impl VarLog {
         let record = self.source.with_file_name(CREATED);
         for name in ["pods", "containers"] {
             let dir = self.root.join(name);
-            if !dir.exists() {
-                fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
-                let created = fs::read_to_string(&record).unwrap_or_default();
+            if !util::fs::exists(&dir)? {
+                util::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+                let created = util::fs::read_to_string(&record)?.unwrap_or_default();
                 if !created.lines().any(|line| line == name) {
                     // On a full disk, a reset leaves the empty directory.
                     drop(fs::write(&record, format!("{created}{name}\n")));
@@ -181,14 +184,14 @@ impl VarLog {
     fn mount(&self, cluster_id: &str) -> Result<()> {
         let pods = self.pods();
         let mount = || -> io::Result<()> {
-            let covered = running::Covered::at(&pods)?;
+            let (covered, has_logs) = (running::Covered::at(&pods)?, !entries(&self.source)?.is_empty());
             let tree = mount::clone_tree(&self.source)?;
             // Before it is attached, so that the copies that propagate are read-only too.
             detached::restrict(&tree, true)?;
             mount::attach_tree(&tree, &pods)?;
             detached::restrict_attached(&tree, true)?;
             // Without logs there are no Pods.
-            if entries(&self.source).next().is_some() {
+            if has_logs {
                 covered.mount_in_pods(cluster_id);
             }
             Ok(())
@@ -198,7 +201,7 @@ impl VarLog {
 
     /// Removes the mount of a data directory that was deleted without a reset.
     fn detach_deleted_source(&self) -> Result<()> {
-        let is_stale = mount_at(&self.pods()).is_some_and(|mount| mount.root.ends_with("pods/deleted"));
+        let is_stale = mount_at(&self.pods())?.is_some_and(|mount| mount.root.ends_with("pods/deleted"));
         if is_stale { self.detach() } else { Ok(()) }
     }
 
@@ -208,36 +211,53 @@ impl VarLog {
             .with_context(|| format!("unmount {}", pods.display()))
     }
 
-    /// Whether this is a link to a file below /var/log/pods that does not exist.
-    fn is_dangling(&self, link: &Path) -> bool {
-        link.read_link().is_ok_and(|target| target.starts_with(self.pods()) && !target.exists())
-    }
-
-    fn dangling_links(&self) -> impl Iterator<Item = PathBuf> {
-        entries(&self.containers()).filter(|link| self.is_dangling(link))
+    /// The links to files below /var/log/pods that do not exist.
+    fn dangling_links(&self) -> io::Result<Vec<PathBuf>> {
+        let mut dangling = Vec::new();
+        for link in entries(&self.containers())? {
+            if let Some(target) = link_target(&link)?.filter(|target| target.starts_with(self.pods()))
+                && !util::fs::exists(target)?
+            {
+                dangling.push(link);
+            }
+        }
+        Ok(dangling)
     }
 
     fn remove_dangling_links(&self) -> Result<()> {
         let remove =
             |link: PathBuf| links::remove_if_present(&link).with_context(|| format!("remove {}", link.display()));
-        self.dangling_links().try_for_each(remove)
+        self.dangling_links()?.into_iter().try_for_each(remove)
     }
 }
 
-fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+/// The paths in a directory. A file has none.
+pub(crate) fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    match util::fs::list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(Vec::new()),
+        listed => Ok(listed?.into_iter().map(|entry| entry.path).collect()),
+    }
+}
+
+/// `None` if no symbolic link is at `path`.
+pub(crate) fn link_target(path: &Path) -> io::Result<Option<PathBuf>> {
+    match path.read_link() {
+        Ok(target) => Ok(Some(target)),
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::EINVAL)) => Ok(None),
+        Err(error) => Err(io::Error::new(error.kind(), format!("read the link {}: {error}", path.display()))),
+    }
 }
 
 /// Whether `path` itself, not what it links to, is the directory `other`.
-fn is_same_directory(path: &Path, other: &Path) -> bool {
-    let both = fs::symlink_metadata(path).ok().zip(fs::metadata(other).ok());
-    both.is_some_and(|(one, other)| (one.dev(), one.ino()) == (other.dev(), other.ino()))
+fn is_same_directory(path: &Path, other: &Path) -> io::Result<bool> {
+    let Some(one) = util::fs::symlink_metadata(path)? else { return Ok(false) };
+    Ok(util::fs::metadata(other)?.is_some_and(|other| (one.dev(), one.ino()) == (other.dev(), other.ino())))
 }
 
 /// The topmost mount on this directory.
-fn mount_at(dir: &Path) -> Option<Mount> {
-    let dir = dir.canonicalize().ok()?;
-    mount_table::read("thread-self").ok()?.into_iter().rfind(|mount| mount.point == dir)
+fn mount_at(dir: &Path) -> io::Result<Option<Mount>> {
+    let Some(dir) = util::fs::optional(dir.canonicalize())? else { return Ok(None) };
+    Ok(mount_table::read("thread-self")?.into_iter().rfind(|mount| mount.point == dir))
 }
 
 #[cfg(test)]

@@ -38,8 +38,11 @@ impl Covered {
 
     /// Repeats the mount wherever a process of the cluster's cgroups still sees the covered directory.
     pub fn mount_in_pods(&self, cluster_id: &str) {
-        let names = fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.file_name());
-        let pids = names.filter_map(|name| name.to_str()?.parse::<u32>().ok());
+        let entries = util::fs::list("/proc").unwrap_or_else(|error| {
+            tracing::warn!(%error, "running Pods will not see {} until they are recreated", self.path.display());
+            Vec::new()
+        });
+        let pids = entries.iter().filter_map(|entry| entry.name.to_str()?.parse::<u32>().ok());
         let mut namespaces = BTreeSet::new();
         for pid in pids {
             if fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|groups| groups.contains(cluster_id))

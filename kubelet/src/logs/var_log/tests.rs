@@ -22,7 +22,7 @@ fn node(dir: &Path, name: &str) -> VarLog {
 }
 
 fn logs(node: &VarLog) -> Vec<String> {
-    entries(&node.containers()).map(|link| fs::read_to_string(link).unwrap()).collect()
+    entries(&node.containers()).unwrap().into_iter().map(|link| fs::read_to_string(link).unwrap()).collect()
 }
 
 fn refusal(node: &VarLog) -> String {
@@ -64,7 +64,7 @@ fn the_first_node_keeps_the_paths_until_it_stops() {
         one.publish(ID).unwrap();
         assert_eq!(logs(&one), ["one"]);
         one.remove().unwrap();
-        assert_eq!(entries(&one.root).count(), 0);
+        assert_eq!(entries(&one.root).unwrap().len(), 0);
         assert!(one.source.join("one/main/0.log").exists());
     });
 }
@@ -92,7 +92,7 @@ fn what_others_have_is_left_alone() {
         fs::write(&positions, "").unwrap();
         node.publish(ID).unwrap();
         node.remove().unwrap();
-        assert_eq!(entries(&node.containers()).collect::<Vec<_>>(), [positions]);
+        assert_eq!(entries(&node.containers()).unwrap(), [positions]);
 
         nix::mount::mount(Some("tmpfs"), &node.root, Some("tmpfs"), MsFlags::MS_RDONLY, None::<&str>).unwrap();
         assert!(refusal(&node).contains("Read-only file system"));

@@ -72,8 +72,8 @@ pub(super) fn write_file_systems(out: &mut Text, agent: &Agent, layers: &[(Strin
 
 /// The number of different values that the CPUs have in a file of their `topology` directories. It blocks.
 pub(super) fn count_topology(file: &str) -> i64 {
-    let cpus = fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
-    let values = cpus.filter_map(|cpu| fs::read_to_string(cpu.path().join("topology").join(file)).ok());
+    let cpus = util::fs::list("/sys/devices/system/cpu").unwrap_or_default().into_iter();
+    let values = cpus.filter_map(|cpu| fs::read_to_string(cpu.path.join("topology").join(file)).ok());
     i64::try_from(values.collect::<BTreeSet<_>>().len()).unwrap_or(i64::MAX)
 }
 

@@ -19,8 +19,8 @@ impl OpenFiles {
     fn of(pids: &[i32]) -> Self {
         let limits = pids.iter().min().and_then(|pid| fs::read_to_string(format!("/proc/{pid}/limits")).ok());
         let mut files = Self { limit: limits.as_deref().and_then(soft_limit), ..Self::default() };
-        for entry in pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok()).flatten().flatten() {
-            let target = fs::read_link(entry.path()).unwrap_or_default();
+        for entry in pids.iter().filter_map(|pid| util::fs::list(format!("/proc/{pid}/fd")).ok()).flatten() {
+            let target = fs::read_link(entry.path).unwrap_or_default();
             files.all += 1;
             files.sockets += u64::from(target.to_string_lossy().starts_with("socket:"));
         }

@@ -7,7 +7,6 @@ mod plan;
 mod renewal;
 
 use std::collections::{BTreeMap, HashMap};
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,7 +92,7 @@ impl PodCertificates {
             let id = SourceId { volume: volume.name.clone(), index };
             let file = dir.join(id.file_name());
             let read = file.clone();
-            let saved = blocking(move || Ok(load(&read))).await?;
+            let saved = blocking(move || load(&read)).await?;
             let (state, wait_until) = self.track(&shared, id, source, saved.clone());
             tracked.push((index, file, saved, state, wait_until));
         }
@@ -161,13 +160,14 @@ fn sources(volume: &Volume) -> impl Iterator<Item = (usize, &PodCertificateProje
 }
 
 /// `None` also for a damaged file, which a new credential replaces.
-fn load(file: &Path) -> Option<Arc<Credential>> {
-    serde_json::from_slice::<Credential>(&fs::read(file).ok()?).ok().map(Arc::new)
+fn load(file: &Path) -> Result<Option<Arc<Credential>>, String> {
+    let bytes = util::fs::read(file).map_err(|error| error.to_string())?;
+    Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).map(Arc::new))
 }
 
 fn save(file: &Path, credential: &Credential) -> Result<(), String> {
     let write = || -> std::io::Result<()> {
-        file.parent().map_or(Ok(()), fs::create_dir_all)?;
+        file.parent().map_or(Ok(()), util::fs::create_dir_all)?;
         util::private_file::replace(file, &serde_json::to_vec(credential)?)
     };
     write().map_err(|error| format!("saving a Pod certificate: {error}"))

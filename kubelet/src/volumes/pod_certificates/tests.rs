@@ -112,7 +112,7 @@ async fn a_credential_is_issued_once_and_survives_a_restart() {
         states(&certificates),
         ["kubelet_podcertificate_states{signer_name=\"example.com/a\",state=\"fresh\"} 1"]
     );
-    let saved = fs::metadata(fixture.dir.path().join("v.0.credential")).unwrap();
+    let saved = std::fs::metadata(fixture.dir.path().join("v.0.credential")).unwrap();
     assert_eq!(saved.permissions().mode() & 0o777, 0o600);
 
     drop(certificates);

@@ -28,14 +28,14 @@ struct Scan {
 /// Visits at most `max_entries`. It follows no symlink below `root`, and skips what is mounted there.
 ///
 /// # Errors
-/// `root` cannot be opened. Files that vanish during the scan are skipped.
+/// A directory cannot be read. Files that vanish or are replaced during the scan are skipped.
 pub(super) fn scan(root: &Path, max_entries: u64) -> io::Result<Used> {
     let root = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(root)?;
     let metadata = root.metadata()?;
     let mut scan =
         Scan { used: Used::default(), device: metadata.dev(), links: Links::default(), entries_left: max_entries };
     scan.count(&metadata);
-    scan.visit(&root, 0);
+    scan.visit(&root, 0)?;
     Ok(scan.used)
 }
 
@@ -47,12 +47,13 @@ impl Scan {
     }
 
     /// Paths start at the descriptor, so replacing a parent with a symlink cannot redirect the scan.
-    fn visit(&mut self, directory: &File, depth: usize) {
-        let entries = fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()));
-        for entry in entries.into_iter().flatten().map_while(Result::ok) {
-            let Some(left) = self.entries_left.checked_sub(1) else { return };
+    #[expect(clippy::disallowed_methods, reason = "a container decides how many entries there are")]
+    fn visit(&mut self, directory: &File, depth: usize) -> io::Result<()> {
+        for entry in fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))? {
+            let Some(entry) = util::fs::optional(entry)? else { break };
+            let Some(left) = self.entries_left.checked_sub(1) else { break };
             self.entries_left = left;
-            let Ok(metadata) = entry.metadata() else { continue };
+            let Some(metadata) = util::fs::optional(entry.metadata())? else { continue };
             let may_be_mounted = metadata.is_dir() || metadata.dev() != self.device;
             if may_be_mounted && is_mount_point(directory, entry.file_name().as_ref()) {
                 continue;
@@ -60,11 +61,13 @@ impl Scan {
             self.count(&metadata);
             if metadata.is_dir() && depth < MAX_DEPTH {
                 let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
-                if let Ok(child) = OpenOptions::new().read(true).custom_flags(flags).open(entry.path()) {
-                    self.visit(&child, depth + 1);
+                match OpenOptions::new().read(true).custom_flags(flags).open(entry.path()) {
+                    Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)) => {}
+                    child => self.visit(&child?, depth + 1)?,
                 }
             }
         }
+        Ok(())
     }
 }
 
