@@ -17,6 +17,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod tree;
+pub mod untrusted;
 mod writer;
 
 use std::ops::Range;

@@ -237,7 +237,10 @@ impl Survey {
         let shared: Vec<Spec> = decoded.map(|image: SharedImage| image.spec).collect();
         if !request.with_images {
             let mut tags: Vec<String> = shared.iter().map(|spec| spec.tag.clone()).collect();
-            tags.extend(node::transfer::own_images(&request.layout.runtime()).into_iter().map(|spec| spec.tag));
+            match node::transfer::own_images(&request.layout.runtime()) {
+                Ok(own) => tags.extend(own.into_iter().map(|spec| spec.tag)),
+                Err(error) => self.left_out.push(format!("this node's images, which could not be listed: {error}")),
+            }
             tags.sort();
             tags.dedup();
             let images = count(tags.len(), "image");

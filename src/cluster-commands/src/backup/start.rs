@@ -90,7 +90,7 @@ pub(super) fn verify(file: &BackupFile, data_dir: Option<&Path>, args: &StartArg
 
 /// A power cut during an earlier run has left its copy of the keys and volumes.
 fn remove_abandoned(data_dir: &Path) -> Result<()> {
-    for name in Lab::names(data_dir).iter().filter(|name| name.starts_with(LAB_PREFIX)) {
+    for name in Lab::names(data_dir)?.iter().filter(|name| name.starts_with(LAB_PREFIX)) {
         if let Some(lab) = Lab::open(data_dir, name).ok().filter(Lab::is_abandoned) {
             lab.down().with_context(|| format!("cannot remove lab {name}, which an earlier run left"))?;
         }

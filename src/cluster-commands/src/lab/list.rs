@@ -31,7 +31,7 @@ struct ListedNode {
 
 pub fn run(args: &ListArgs) -> Result<()> {
     let mut labs = Vec::new();
-    for name in Lab::names(&args.dir.data_dir) {
+    for name in Lab::names(&args.dir.data_dir)? {
         match Lab::open(&args.dir.data_dir, &name).and_then(|lab| describe(&lab)) {
             Ok(lab) => labs.push(lab),
             Err(error) => note(&format!("warning: cannot read lab {name}: {error:#}")),

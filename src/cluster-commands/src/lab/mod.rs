@@ -150,7 +150,7 @@ fn down(args: &Selection) -> Result<()> {
         Err(error) => note(&format!("warning: cannot remove the lab's kubeconfig context: {error:#}")),
     }
     let existed = Lab::remove(data_dir, name).with_context(|| format!("cannot remove lab {name}"))?;
-    match Lab::names(data_dir) {
+    match Lab::names(data_dir)? {
         _ if existed => say(&format!("removed lab {name}")),
         others if others.is_empty() => say(&format!("there is no lab named {name}")),
         others => say(&format!("there is no lab named {name}; --name selects one of {}", others.join(", "))),

@@ -24,7 +24,7 @@ pub fn can_enter() -> bool {
 /// That lab is stopped, damaged or missing.
 pub fn enter(name: &str, data_dir: &Path, args: &[OsString]) -> Result<ExitCode> {
     // Going on would act on this machine's own cluster.
-    if !Lab::names(data_dir).iter().any(|known| known == name) {
+    if !Lab::names(data_dir)?.iter().any(|known| known == name) {
         bail!(
             "the current context is lab {name}, which is not in {}\nhint: set COX_DATA_DIR to the lab's data \
              directory, or pass --data-dir to use this machine's own cluster",
