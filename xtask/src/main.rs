@@ -50,8 +50,10 @@ const USAGE: &str = "usage: cargo xtask <command>
                           swagger.json); new fields need DIR, a checkout of Kubernetes
   feature-gates [FILE]    list the missing features of api/data/feature-gates.txt in the manual; with FILE, upstream's
                           versioned_feature_list.yaml, also print the gates to add and remove
-  fuzz [--target T] [--seconds N] [--seed S] [--inputs N] [--input N]
-                          run the fuzz targets, N seconds each (20), or one input again as a finding says
+  fuzz [--target T]... [--seconds N] [--jobs N] [--seed S]
+                          run the fuzz targets with coverage guidance, N seconds each (180)
+  fuzz --target T --replay FILE
+                          run one input again, such as a finding
   simulate [--minutes N] [--seed A]
                           run the store's simulation on all processors, N minutes (5), seeds from A on
   soak [--seeds A-B] [--cox FILE]
@@ -91,7 +93,7 @@ const USAGE: &str = "usage: cargo xtask <command>
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    if let Err(error) = dist::pgo::wrapper::exec_if_wrapper(&args) {
+    if let Err(error) = dist::pgo::wrapper::exec_if_wrapper(&args).and_then(|()| fuzz::exec_if_wrapper(&args)) {
         eprintln!("{error:#}");
         return ExitCode::FAILURE;
     }

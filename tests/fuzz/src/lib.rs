@@ -1,17 +1,14 @@
-//! Fuzzing of everything that reads what strangers send: a target per decoder, inputs made from golden data by
-//! mutations
-//! that know their shape.
+//! Fuzzes the parsers of untrusted input with libFuzzer.
 //!
-//! Input N of a target under a seed is always the same bytes, so a finding is replayed by target, seed and N alone.
-//! Each
-//! target runs in a process of its own ([`run::child`]), for an overflow of the stack ends the process. A panic, an
-//! abort,
-//! an input that takes [`run::HANG`] or [`run::MEMORY`] are findings.
+//! One program holds all [`targets`]. It is the [`command`] that a developer starts, and also the process in which
+//! libFuzzer runs one target; see [`run`]. A panic, even one that the product catches, a stack overflow, and an input
+//! that exceeds a limit of time or memory are findings.
 
+pub mod command;
+pub mod confine;
 pub mod corpus;
-pub mod mutate;
-pub mod rng;
 pub mod run;
+pub mod structure;
 pub mod targets;
 
 pub use targets::{Target, all};

@@ -1,178 +1,165 @@
-//! Runs targets: each in a process of its own, input by input, with bounds.
+//! Runs libFuzzer on one target, in a process of its own, and reads its result.
+//!
+//! | In the target's directory | Content |
+//! |---|---|
+//! | `seeds/`, `dictionary` | The target's own inputs and words, which each run writes again |
+//! | `corpus/` | The inputs that reached new code, in this run or an earlier one |
+//! | `findings/` | The inputs that failed |
+//! | `log` | The output of the last run |
+//! | `tmp/` | The process's temporary directory |
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::fs::File;
-use std::io::Read as _;
-use std::os::unix::fs::FileExt as _;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
-use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::fmt;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, ensure};
 
-use crate::mutate::mutate;
-use crate::rng::Rng;
-use crate::targets::{self, Target};
+use crate::Target;
 
-/// An input that takes longer hangs. Generous, for the machine may be busy.
-pub const HANG: Duration = Duration::from_secs(60);
+/// Names the target of a process. Its arguments are then libFuzzer's.
+pub const TARGET_VARIABLE: &str = "COX_FUZZ_TARGET";
+/// If set, the process does not [isolate](crate::confine::isolate) itself.
+pub const UNCONFINED_VARIABLE: &str = "COX_FUZZ_UNCONFINED";
+/// The exit code of a process that could not isolate itself. It has run no input.
+pub const CANNOT_ISOLATE: i32 = 69;
 
-/// What one input may hold of memory more than there was before it, in bytes.
-pub const MEMORY: usize = 512 << 20;
+/// Targets whose input can name an address to connect to, as that of a webhook. They run only without a network.
+const CONNECTING: [&str; 1] = ["request"];
+/// The timeout for one input is generous, because the machine may be busy.
+const LIMITS: [&str; 2] = ["-timeout=60", "-rss_limit_mb=1024"];
+/// For an input, unless a seed is longer.
+const MAX_BYTES: usize = 256 << 10;
+/// Added to every dictionary.
+const ODD_WORDS: [&str; 10] =
+    ["\0", "\u{7f}", "\u{80}", "\u{2028}", "\u{1f600}", "\u{202e}", " ", "\n", "\t", "-9223372036854775808"];
+/// How much of the log a finding quotes.
+const QUOTED_LINES: usize = 4;
+const QUOTED_CHARACTERS: usize = 400;
 
-/// The stack of what runs an input: that of the servers' threads.
-const STACK: usize = 2 << 20;
-
-/// How much is run.
+/// When a run ends. It always runs all seeds first.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    pub seed: u64,
-    /// First input, for replays.
-    pub first: u64,
-    pub inputs: u64,
-    /// No input is begun after this.
-    pub time: Duration,
+    /// Of the random choices. With 0, libFuzzer picks one and logs it.
+    pub seed: u32,
+    /// With the seeds.
+    pub inputs: Option<u64>,
+    pub seconds: u64,
 }
 
-/// Counts what is allocated. The program that runs targets installs it.
-pub struct Counting;
-
-static HELD: AtomicUsize = AtomicUsize::new(0);
-static ALLOWED: AtomicUsize = AtomicUsize::new(usize::MAX);
-
-// SAFETY: every call is passed to the system's allocator unchanged; counting does not touch the memory.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if HELD.fetch_add(layout.size(), Ordering::Relaxed) + layout.size() > ALLOWED.load(Ordering::Relaxed) {
-            // Unwinding out of an allocator is not allowed; the parent process tells which input it was.
-            std::process::abort();
-        }
-        // SAFETY: the caller's promises are passed on.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        HELD.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller's promises are passed on.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-}
-
-/// Input `number` of a target.
-pub fn input(target: &Target, corpus: &[Vec<u8>], seed: u64, number: u64) -> Vec<u8> {
-    let mut rng = Rng::of_input(seed, target.name, number);
-    // First the corpus as it is.
-    if let Some(base) = usize::try_from(number).ok().and_then(|at| corpus.get(at)) {
-        return base.clone();
-    }
-    let base = rng.pick(corpus).cloned().unwrap_or_default();
-    let other = rng.pick(corpus).cloned().unwrap_or_default();
-    mutate(target.shape, &base, &other, &mut rng)
-}
-
-/// Runs a target in this process and writes the number of each input to `progress` before it is run.
-///
-/// # Errors
-/// The target is unknown, progress cannot be written, or an input is a finding.
-pub fn child(name: &str, bounds: Bounds, progress: &Path) -> Result<u64> {
-    let target = targets::find(name).with_context(|| format!("no target {name}"))?;
-    let progress = File::options().write(true).create(true).truncate(false).open(progress).context("open progress")?;
-    let run = move || all_inputs(&target, bounds, &progress);
-    let thread = std::thread::Builder::new().stack_size(STACK).spawn(run).context("start a thread")?;
-    thread.join().unwrap_or_else(|_| bail!("the thread panicked outside of an input"))
-}
-
-static RUNNING: AtomicU64 = AtomicU64::new(0);
-static ENDED: AtomicBool = AtomicBool::new(false);
-
-fn all_inputs(target: &Target, bounds: Bounds, progress: &File) -> Result<u64> {
-    let corpus = (target.corpus)();
-    std::panic::set_hook(Box::new(|_| {}));
-    std::thread::spawn(watch);
-    let begun = Instant::now();
-    let mut done = 0;
-    for number in bounds.first..bounds.first.saturating_add(bounds.inputs) {
-        if begun.elapsed() > bounds.time {
-            break;
-        }
-        progress.write_at(&number.to_le_bytes(), 0).context("write progress")?;
-        let bytes = input(target, &corpus, bounds.seed, number);
-        RUNNING.store(number + 1, Ordering::SeqCst);
-        ALLOWED.store(HELD.load(Ordering::Relaxed).saturating_add(MEMORY), Ordering::Relaxed);
-        let ran = catch_unwind(AssertUnwindSafe(|| (target.run)(&bytes)));
-        ALLOWED.store(usize::MAX, Ordering::Relaxed);
-        if let Err(panic) = ran {
-            let text = panic.downcast_ref::<&str>().copied().map(str::to_owned);
-            let text = text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
-            bail!("panicked: {text}");
-        }
-        done += 1;
-    }
-    ENDED.store(true, Ordering::SeqCst);
-    Ok(done)
-}
-
-/// Ends the process when one input runs too long.
-fn watch() {
-    let mut last = (0, Instant::now());
-    while !ENDED.load(Ordering::SeqCst) {
-        std::thread::sleep(Duration::from_millis(200));
-        let running = RUNNING.load(Ordering::SeqCst);
-        if running != last.0 {
-            last = (running, Instant::now());
-        } else if running > 0 && last.1.elapsed() > HANG {
-            eprintln!("an input ran for {HANG:?}");
-            std::process::abort();
-        }
-    }
-}
-
-/// What came of a target's run.
+/// The result of a run.
 #[derive(Debug)]
-pub struct Report {
-    pub inputs: u64,
-    /// What was found, and how to see it again.
-    pub finding: Option<String>,
+pub enum Outcome {
+    Passed(Statistics),
+    Failed(Statistics, Finding),
+    /// The target needs namespaces, which this machine does not allow.
+    Skipped,
 }
 
-/// Runs a target in a child: `program` is the fuzz program.
-///
-/// # Errors
-/// The child cannot be run.
-pub fn parent(program: &Path, target: &str, bounds: Bounds, scratch: &Path) -> Result<Report> {
-    let progress = scratch.join(format!("{target}.progress"));
-    std::fs::write(&progress, [0; 8]).context("write progress")?;
-    let mut child = Command::new(program)
-        .args(["--child", target, "--seed", &bounds.seed.to_string(), "--first", &bounds.first.to_string()])
-        .args(["--inputs", &bounds.inputs.to_string(), "--millis", &bounds.time.as_millis().to_string()])
-        .arg("--progress")
-        .arg(&progress)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .with_context(|| format!("run {}", program.display()))?;
-    let mut said = String::new();
-    // What it says is a few lines: neither pipe fills while the other is read.
-    if let Some(stdout) = &mut child.stdout {
-        stdout.read_to_string(&mut said).context("read what the child says")?;
+#[derive(Debug)]
+pub struct Statistics {
+    pub inputs: u64,
+    /// The edges that were reached. Without instrumentation there are none.
+    pub edges: u64,
+    pub was_isolated: bool,
+}
+
+#[derive(Debug)]
+pub struct Finding {
+    pub status: ExitStatus,
+    /// The lines of the log that name the failure.
+    pub message: String,
+    /// `None` if the process died before libFuzzer could save it.
+    pub input: Option<PathBuf>,
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Passed(statistics) | Self::Failed(statistics, _)) = self else {
+            return write!(out, "skipped: it needs a network namespace, and none can be created");
+        };
+        let isolation = if statistics.was_isolated { "" } else { "without namespaces, " };
+        write!(out, "{:>9} inputs {:>7} edges  {isolation}", statistics.inputs, statistics.edges)?;
+        let Self::Failed(_, Finding { status, message, input }) = self else { return write!(out, "nothing found") };
+        let input = input.as_ref().map_or("no input was saved".into(), |path| path.to_string_lossy());
+        write!(out, "FAILED ({status}): {input}\n{message}")
     }
-    if let Some(stderr) = &mut child.stderr {
-        stderr.read_to_string(&mut said).context("read what the child says")?;
+}
+
+/// Fuzzes a target. `program` is the fuzzer, and `dir` is the target's directory. Both paths are absolute.
+pub fn fuzz(program: &Path, target: &Target, bounds: Bounds, dir: &Path) -> Result<Outcome> {
+    let longest = prepare(target, dir).with_context(|| format!("write the seeds to {}", dir.display()))?;
+    let mut command = Command::new(program);
+    command.args(["-dict=dictionary", "-artifact_prefix=findings/", "-print_final_stats=1", "-print_funcs=0"]);
+    // Long inputs would otherwise take most of the time. A run of a fixed length must not depend on the clock.
+    command.arg(bounds.inputs.map_or("-entropic_scale_per_exec_time=1".to_owned(), |inputs| format!("-runs={inputs}")));
+    command.args([format!("-seed={}", bounds.seed), format!("-max_total_time={}", bounds.seconds)]);
+    command.arg(format!("-max_len={}", longest.max(MAX_BYTES))).args(["corpus", "seeds"]);
+    execute(command, target, dir)
+}
+
+/// Runs a target on one file, whose path is absolute.
+pub fn replay(program: &Path, target: &Target, file: &Path, dir: &Path) -> Result<Outcome> {
+    ensure!(util::fs::is_file(file)?, "{} is not a file", file.display());
+    let mut command = Command::new(program);
+    command.arg("-print_final_stats=1").arg(file);
+    let mut outcome = execute(command, target, dir)?;
+    if let Outcome::Failed(_, finding) = &mut outcome {
+        finding.input = Some(file.to_owned());
     }
-    let status = child.wait().context("wait for the child")?;
-    let bytes = std::fs::read(&progress).context("read progress")?;
-    let number = bytes.first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-    let inputs = number + 1 - bounds.first.min(number + 1);
+    Ok(outcome)
+}
+
+/// Returns the length of the longest seed.
+fn prepare(target: &Target, dir: &Path) -> Result<usize> {
+    util::fs::remove_dir_all(dir.join("seeds"))?;
+    for name in ["seeds", "corpus", "findings"] {
+        util::fs::create_dir_all(dir.join(name))?;
+    }
+    let seeds = (target.corpus)();
+    for (number, seed) in seeds.iter().enumerate() {
+        fs::write(dir.join(format!("seeds/{number}")), seed)?;
+    }
+    let escape = |word: &str| word.bytes().map(|byte| format!("\\x{byte:02x}")).collect::<String>();
+    let words = target.words.iter().chain(&ODD_WORDS).filter(|word| !word.is_empty());
+    fs::write(dir.join("dictionary"), words.map(|word| format!("\"{}\"\n", escape(word))).collect::<String>())?;
+    Ok(seeds.iter().map(Vec::len).max().unwrap_or_default())
+}
+
+fn execute(mut command: Command, target: &Target, dir: &Path) -> Result<Outcome> {
+    let (log, temporary) = (dir.join("log"), dir.join("tmp"));
+    util::fs::create_dir_all(&temporary)?;
+    let output = File::create(&log).with_context(|| format!("create {}", log.display()))?;
+    command.args(LIMITS).current_dir(dir).stdin(Stdio::null()).stdout(Stdio::null()).stderr(output);
+    command.env(TARGET_VARIABLE, target.name).env_remove(UNCONFINED_VARIABLE).env("TMPDIR", &temporary);
+    let mut status = command.status().context("start the fuzzer")?;
+    let was_isolated = status.code() != Some(CANNOT_ISOLATE);
+    if !was_isolated {
+        if CONNECTING.contains(&target.name) {
+            return Ok(Outcome::Skipped);
+        }
+        status = command.env(UNCONFINED_VARIABLE, "1").status().context("start the fuzzer")?;
+    }
+    util::fs::remove_dir_all(&temporary)?;
+    let log = fs::read(&log).with_context(|| format!("read {}", log.display()))?;
+    let log = String::from_utf8_lossy(&log);
+    let last = |label: &str| log.rsplit_once(label).and_then(|(_, rest)| rest.split_whitespace().next());
+    let number = |label: &str| last(label).and_then(|word| word.parse().ok()).unwrap_or_default();
+    let statistics =
+        Statistics { inputs: number("stat::number_of_executed_units:"), edges: number(" cov: "), was_isolated };
     if status.success() {
-        return Ok(Report { inputs, finding: None });
+        return Ok(Outcome::Passed(statistics));
     }
-    let finding = format!(
-        "target {target}, seed {}, input {number}: {status}: {}\n  again: cargo xtask fuzz --target {target} --seed {} --input {number}",
-        bounds.seed,
-        said.trim(),
-        bounds.seed
-    );
-    Ok(Report { inputs, finding: Some(finding) })
+    // libFuzzer also saves slow inputs, and goes on.
+    let input = last("Test unit written to ").filter(|path| !path.contains("slow-unit")).map(|path| dir.join(path));
+    Ok(Outcome::Failed(statistics, Finding { status, message: message(&log), input }))
+}
+
+/// The first lines about a failure, or else the last lines.
+fn message(log: &str) -> String {
+    const SIGNS: [&str; 4] = ["panicked at", "memory allocation of", "ERROR: ", "overflowed its stack"];
+    let lines: Vec<&str> = log.lines().collect();
+    let first = lines.iter().position(|line| SIGNS.iter().any(|sign| line.contains(sign)));
+    let quoted = lines.iter().skip(first.unwrap_or(lines.len().saturating_sub(QUOTED_LINES))).take(QUOTED_LINES);
+    quoted.map(|line| format!("    {line:.QUOTED_CHARACTERS$}")).collect::<Vec<_>>().join("\n")
 }

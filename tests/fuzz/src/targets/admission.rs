@@ -1,12 +1,11 @@
 //! The response of an admission webhook, with its patch.
 
-use super::Target;
+use super::{JSON, Target};
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[Target {
     name: "admission-response",
-    shape: Shape::Json,
+    words: JSON,
     inputs: 2000,
     corpus,
     run: apiserver::untrusted::admission_response,

@@ -5,9 +5,8 @@ use distribution::app_image;
 
 use super::Target;
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
-pub const TARGETS: &[Target] = &[Target { name: "app-names", shape: Shape::Text(WORDS), inputs: 2000, corpus, run }];
+pub const TARGETS: &[Target] = &[Target { name: "app-names", words: WORDS, inputs: 2000, corpus, run }];
 
 const WORDS: &[&str] = &["/", "%2F", "..", "?", "@", ":", "-", "é", "apps.coxswain.internal/"];
 

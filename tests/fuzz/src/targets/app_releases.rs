@@ -2,9 +2,8 @@
 
 use super::Target;
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
-pub const TARGETS: &[Target] = &[Target { name: "app-release", shape: Shape::Text(WORDS), inputs: 1000, corpus, run }];
+pub const TARGETS: &[Target] = &[Target { name: "app-release", words: WORDS, inputs: 1000, corpus, run }];
 
 const WORDS: &[&str] = &["\n---\n", "{}", "[]", "null", "3", ",", "é", "PreSync", "strategy: 3, ", "generateName: a, "];
 

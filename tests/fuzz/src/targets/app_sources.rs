@@ -2,9 +2,8 @@
 
 use super::Target;
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
-pub const TARGETS: &[Target] = &[Target { name: "app-source", shape: Shape::Text(WORDS), inputs: 1000, corpus, run }];
+pub const TARGETS: &[Target] = &[Target { name: "app-source", words: WORDS, inputs: 1000, corpus, run }];
 
 const WORDS: &[&str] =
     &["\n", "\n---\n", "\t", "\0", "@", ":", "/", "..", "[", "é", "^{}", " - ", "||", "ENC[AES256_GCM,", "\nsops:\n"];

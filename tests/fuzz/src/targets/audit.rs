@@ -4,12 +4,11 @@ use apiserver_audit::body::{self, Body};
 use apiserver_audit::{Policy, policy};
 use apiserver_auth::{Attributes, UserInfo};
 
-use super::{Target, seen};
-use crate::mutate::Shape;
+use super::{JSON, Target, seen};
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "audit-policy", shape: Shape::Text(WORDS), inputs: 200, corpus: policies, run: read_policy },
-    Target { name: "audit-body", shape: Shape::Json, inputs: 1000, corpus: bodies, run: record_body },
+    Target { name: "audit-policy", words: WORDS, inputs: 200, corpus: policies, run: read_policy },
+    Target { name: "audit-body", words: JSON, inputs: 1000, corpus: bodies, run: record_body },
 ];
 
 const WORDS: &[&str] = &["*", "/", "/*", "null", "[]", "level: ", "namespaces: ", "resourceNames: ", "\n  - "];

@@ -10,10 +10,9 @@ use monitor_changes::Recorder;
 use serde_json::json;
 
 use super::{Target, seen};
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] =
-    &[Target { name: "change-history", shape: Shape::Text(WORDS), inputs: 60, corpus, run: record_and_read }];
+    &[Target { name: "change-history", words: WORDS, inputs: 60, corpus, run: record_and_read }];
 
 const WORDS: &[&str] = &["\n", "null", "[]", "{}", "\\n", "\"Job\"", "\"Pod\"", "-9223372036854775808"];
 

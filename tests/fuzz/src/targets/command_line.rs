@@ -2,15 +2,14 @@
 
 use super::{Target, text};
 use crate::corpus::{texts, yaml};
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "jsonpath", shape: Shape::Text(PATH), inputs: 5000, corpus: paths, run: jsonpath },
-    Target { name: "columns", shape: Shape::Text(PATH), inputs: 4000, corpus: columns_of, run: columns },
-    Target { name: "go-template", shape: Shape::Text(TEMPLATE), inputs: 4000, corpus: templates, run: go_template },
-    Target { name: "manifest", shape: Shape::Text(YAML), inputs: 1500, corpus: yaml, run: manifest },
-    Target { name: "glob", shape: Shape::Text(PATH), inputs: 200, corpus: globs, run: glob },
-    Target { name: "kubeconfig", shape: Shape::Text(YAML), inputs: 1500, corpus: kubeconfigs, run: kubeconfig },
+    Target { name: "jsonpath", words: PATH, inputs: 5000, corpus: paths, run: jsonpath },
+    Target { name: "columns", words: PATH, inputs: 4000, corpus: columns_of, run: columns },
+    Target { name: "go-template", words: TEMPLATE, inputs: 4000, corpus: templates, run: go_template },
+    Target { name: "manifest", words: YAML, inputs: 1500, corpus: yaml, run: manifest },
+    Target { name: "glob", words: PATH, inputs: 200, corpus: globs, run: glob },
+    Target { name: "kubeconfig", words: YAML, inputs: 1500, corpus: kubeconfigs, run: kubeconfig },
 ];
 
 const PATH: &[&str] = &[

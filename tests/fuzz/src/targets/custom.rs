@@ -5,14 +5,13 @@ use std::sync::LazyLock;
 use api::codec::{self, FieldValidation};
 use api::{Gvk, Object, Resource, custom, defaults, printer, regexp};
 
-use super::{Target, seen, text};
+use super::{JSON, Target, seen, text};
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "definition", shape: Shape::Json, inputs: 1500, corpus: definitions, run: definition },
-    Target { name: "custom-resource", shape: Shape::Json, inputs: 2000, corpus: resources, run: resource },
-    Target { name: "regexp", shape: Shape::Text(REGEXP), inputs: 4000, corpus: expressions, run: expression },
+    Target { name: "definition", words: JSON, inputs: 1500, corpus: definitions, run: definition },
+    Target { name: "custom-resource", words: JSON, inputs: 2000, corpus: resources, run: resource },
+    Target { name: "regexp", words: REGEXP, inputs: 4000, corpus: expressions, run: expression },
 ];
 
 const REGEXP: &[&str] = &[

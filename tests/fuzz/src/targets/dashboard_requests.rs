@@ -4,9 +4,8 @@ use dashboard::untrusted::{is_allowed_host, object_path};
 
 use super::Target;
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
-pub const TARGETS: &[Target] = &[Target { name: "dashboard", shape: Shape::Text(WORDS), inputs: 2000, corpus, run }];
+pub const TARGETS: &[Target] = &[Target { name: "dashboard", words: WORDS, inputs: 2000, corpus, run }];
 
 const WORDS: &[&str] = &["/", "%2F", "%25", "..", "&name=", "proxy", "watch", "@", ":", "127.0.0.1"];
 

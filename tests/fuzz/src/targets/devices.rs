@@ -2,12 +2,11 @@
 
 use kubelet_devices::authority::rewrite;
 
-use super::Target;
-use crate::mutate::Shape;
+use super::{JSON, Target};
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "grpc-authority", shape: Shape::Bytes, inputs: 8000, corpus: blocks, run: block },
-    Target { name: "cdi-spec", shape: Shape::Json, inputs: 1000, corpus: specs, run: spec },
+    Target { name: "grpc-authority", words: &[], inputs: 8000, corpus: blocks, run: block },
+    Target { name: "cdi-spec", words: JSON, inputs: 1000, corpus: specs, run: spec },
 ];
 
 fn blocks() -> Vec<Vec<u8>> {

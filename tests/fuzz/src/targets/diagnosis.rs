@@ -5,11 +5,10 @@ use std::sync::Arc;
 use diagnose::{Change, Engine, Evidence, Need, Object, SOURCES, World};
 use json::Value;
 
-use super::Target;
+use super::{JSON, Target};
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
-pub const TARGETS: &[Target] = &[Target { name: "diagnose", shape: Shape::Json, inputs: 1000, corpus, run }];
+pub const TARGETS: &[Target] = &[Target { name: "diagnose", words: JSON, inputs: 1000, corpus, run }];
 
 /// Each input is a log, followed by objects.
 fn corpus() -> Vec<Vec<u8>> {

@@ -1,10 +1,9 @@
 //! The Docker API's requests to create and update a container.
 
-use super::{Target, seen};
-use crate::mutate::Shape;
+use super::{JSON, Target, seen};
 
 pub const TARGETS: &[Target] =
-    &[Target { name: "docker-create", shape: Shape::Json, inputs: 1000, corpus: requests, run: plan }];
+    &[Target { name: "docker-create", words: JSON, inputs: 1000, corpus: requests, run: plan }];
 
 fn requests() -> Vec<Vec<u8>> {
     let requests = [

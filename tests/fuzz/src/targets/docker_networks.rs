@@ -1,11 +1,10 @@
 //! The Docker API's request to create a network, and containers' DNS queries.
 
-use super::{Target, seen};
-use crate::mutate::Shape;
+use super::{JSON, Target, seen};
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "docker-network", shape: Shape::Json, inputs: 1000, corpus: requests, run: plan },
-    Target { name: "docker-dns", shape: Shape::Bytes, inputs: 2000, corpus: queries, run: resolve },
+    Target { name: "docker-network", words: JSON, inputs: 1000, corpus: requests, run: plan },
+    Target { name: "docker-dns", words: &[], inputs: 2000, corpus: queries, run: resolve },
 ];
 
 fn requests() -> Vec<Vec<u8>> {

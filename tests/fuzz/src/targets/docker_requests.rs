@@ -1,12 +1,11 @@
 //! The Docker API's version prefixes, filters, times, build options and credential headers.
 
 use super::{Target, seen};
-use crate::mutate::Shape;
 
 const WORDS: &[&str] = &["&", "=", "%", "/v1.", "null", "sha256:", "@", ".999999999", "-", "h", "T", "\"", "[", "{"];
 
 pub const TARGETS: &[Target] =
-    &[Target { name: "docker-requests", shape: Shape::Text(WORDS), inputs: 2000, corpus: targets, run: read }];
+    &[Target { name: "docker-requests", words: WORDS, inputs: 2000, corpus: targets, run: read }];
 
 fn targets() -> Vec<Vec<u8>> {
     let targets = [

@@ -1,12 +1,11 @@
 //! What the Docker API parses for attach, logs and top: detach keys, log options, log lines and the output of `ps`.
 
 use super::{Target, seen};
-use crate::mutate::Shape;
 
 const WORDS: &[&str] = &["ctrl-", "DEL", ",", "kib", " stdout ", " P ", "PID", "-", "\n"];
 
 pub const TARGETS: &[Target] =
-    &[Target { name: "docker-streams", shape: Shape::Text(WORDS), inputs: 2000, corpus: samples, run: parse }];
+    &[Target { name: "docker-streams", words: WORDS, inputs: 2000, corpus: samples, run: parse }];
 
 fn samples() -> Vec<Vec<u8>> {
     let samples = [

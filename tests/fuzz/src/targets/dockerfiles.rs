@@ -7,11 +7,10 @@ use dockerfile::Ignore;
 use kubelet_runtime::images::document::Document;
 
 use super::{Target, seen, text};
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "dockerfile", shape: Shape::Text(WORDS), inputs: 1000, corpus: dockerfiles, run: plan_build },
-    Target { name: "dockerignore", shape: Shape::Text(WILDCARDS), inputs: 500, corpus: ignore_files, run: match_paths },
+    Target { name: "dockerfile", words: WORDS, inputs: 1000, corpus: dockerfiles, run: plan_build },
+    Target { name: "dockerignore", words: WILDCARDS, inputs: 500, corpus: ignore_files, run: match_paths },
 ];
 
 #[rustfmt::skip]

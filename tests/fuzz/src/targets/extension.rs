@@ -2,11 +2,10 @@
 
 use super::Target;
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[Target {
     name: "extension-document",
-    shape: Shape::Text(WORDS),
+    words: WORDS,
     inputs: 3000,
     corpus,
     run: apiserver::untrusted::extension_document,

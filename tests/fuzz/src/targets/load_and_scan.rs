@@ -1,24 +1,17 @@
 //! What a load test reads from its target, and what a scan reads from trivy.
 
 use super::{Target, seen, text};
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "load-response", shape: Shape::Bytes, inputs: 4000, corpus: responses, run: response },
+    Target { name: "load-response", words: &[], inputs: 4000, corpus: responses, run: response },
     Target {
         name: "load-threshold",
-        shape: Shape::Bytes,
+        words: &[],
         inputs: 2000,
         corpus: || vec![b"http_req_duration:p(99.9)<=200".to_vec()],
         run: |input| seen(monitor_load::Threshold::parse(&text(input))),
     },
-    Target {
-        name: "scan-output",
-        shape: Shape::Bytes,
-        inputs: 2000,
-        corpus: outputs,
-        run: |it| seen(scan::output::parse(it)),
-    },
+    Target { name: "scan-output", words: &[], inputs: 2000, corpus: outputs, run: |it| seen(scan::output::parse(it)) },
 ];
 
 fn responses() -> Vec<Vec<u8>> {

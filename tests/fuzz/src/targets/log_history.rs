@@ -9,10 +9,9 @@ use monitor_api::Limits;
 use monitor_logs::Logs;
 
 use super::{Target, seen};
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] =
-    &[Target { name: "log-history", shape: Shape::Text(WORDS), inputs: 150, corpus, run: archive_and_search }];
+    &[Target { name: "log-history", words: WORDS, inputs: 150, corpus, run: archive_and_search }];
 
 const WORDS: &[&str] =
     &["\n", " stdout P ", " stderr F ", "1678-01-01T00:00:00Z", "2262-01-01T00:00:00Z", "^", "$", ".*"];

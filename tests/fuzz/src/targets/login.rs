@@ -2,20 +2,13 @@
 
 use apiserver_login::untrusted;
 
-use super::Target;
+use super::{JSON, Target};
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "oidc-claims", shape: Shape::Json, inputs: 1000, corpus: claims, run: untrusted::token_claims },
-    Target { name: "oidc-key-set", shape: Shape::Json, inputs: 1000, corpus: key_sets, run: untrusted::key_set },
-    Target {
-        name: "auth-webhook",
-        shape: Shape::Json,
-        inputs: 1000,
-        corpus: reviews,
-        run: untrusted::webhook_response,
-    },
+    Target { name: "oidc-claims", words: JSON, inputs: 1000, corpus: claims, run: untrusted::token_claims },
+    Target { name: "oidc-key-set", words: JSON, inputs: 1000, corpus: key_sets, run: untrusted::key_set },
+    Target { name: "auth-webhook", words: JSON, inputs: 1000, corpus: reviews, run: untrusted::webhook_response },
 ];
 
 fn claims() -> Vec<Vec<u8>> {

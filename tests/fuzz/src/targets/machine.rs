@@ -12,21 +12,20 @@ use store::disk::{Disk as _, RealDisk};
 use store::wal::record::{self, Kind, Parsed, Place};
 use store::{Compare, CompareResult, CompareTarget, Op, PutRequest, RangeRequest, TxnRequest};
 
-use super::{Target, seen};
+use super::{JSON, Target, seen};
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "log-records", shape: Shape::Bytes, inputs: 5000, corpus: segments, run: log_records },
-    Target { name: "log-payload", shape: Shape::Bytes, inputs: 8000, corpus: payloads, run: log_payload },
-    Target { name: "log-segment", shape: Shape::Bytes, inputs: 4000, corpus: whole_segments, run: log_segment },
-    Target { name: "raft-message", shape: Shape::Bytes, inputs: 4000, corpus: messages, run: raft_message },
-    Target { name: "command", shape: Shape::Bytes, inputs: 8000, corpus: commands, run: decode_command },
-    Target { name: "snapshot", shape: Shape::Bytes, inputs: 800, corpus: snapshots, run: snapshot },
-    Target { name: "etcd-file", shape: Shape::Bytes, inputs: 2000, corpus: etcd_files, run: etcd_file },
-    Target { name: "image-archive", shape: Shape::Bytes, inputs: 300, corpus: archives, run: archive },
-    Target { name: "image-config", shape: Shape::Json, inputs: 3000, corpus: configs, run: config },
-    Target { name: "image-manifest", shape: Shape::Json, inputs: 3000, corpus: manifests, run: manifest },
+    Target { name: "log-records", words: &[], inputs: 5000, corpus: segments, run: log_records },
+    Target { name: "log-payload", words: &[], inputs: 8000, corpus: payloads, run: log_payload },
+    Target { name: "log-segment", words: &[], inputs: 4000, corpus: whole_segments, run: log_segment },
+    Target { name: "raft-message", words: &[], inputs: 4000, corpus: messages, run: raft_message },
+    Target { name: "command", words: &[], inputs: 8000, corpus: commands, run: decode_command },
+    Target { name: "snapshot", words: &[], inputs: 800, corpus: snapshots, run: snapshot },
+    Target { name: "etcd-file", words: &[], inputs: 2000, corpus: etcd_files, run: etcd_file },
+    Target { name: "image-archive", words: &[], inputs: 300, corpus: archives, run: archive },
+    Target { name: "image-config", words: JSON, inputs: 3000, corpus: configs, run: config },
+    Target { name: "image-manifest", words: JSON, inputs: 3000, corpus: manifests, run: manifest },
 ];
 
 const SALT: u64 = 7;

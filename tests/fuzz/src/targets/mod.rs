@@ -22,26 +22,32 @@ mod load_and_scan;
 mod log_history;
 mod login;
 mod machine;
+mod netlink_messages;
 mod node;
 mod objects;
 mod patches;
 mod proxy;
 mod request;
+mod restic;
 mod rules;
+mod s3;
 mod signatures;
+mod tar_streams;
 mod texts;
 mod uploads;
 mod usage;
+mod volume_copies;
 mod volumes;
 mod webhook;
 
-use crate::mutate::Shape;
+use anyhow::{Context as _, Result};
 
 /// One decoder, or a way through several.
 #[derive(Clone, Copy)]
 pub struct Target {
     pub name: &'static str,
-    pub shape: Shape,
+    /// The dictionary: words that mean something in an input. libFuzzer ignores those of more than 64 bytes.
+    pub words: &'static [&'static str],
     /// Inputs that CI runs: what a second or so is enough for.
     pub inputs: u64,
     pub corpus: fn() -> Vec<Vec<u8>>,
@@ -73,6 +79,11 @@ pub fn all() -> Vec<Target> {
         dashboard_requests::TARGETS,
         devices::TARGETS,
         volumes::TARGETS,
+        volume_copies::TARGETS,
+        restic::TARGETS,
+        s3::TARGETS,
+        tar_streams::TARGETS,
+        netlink_messages::TARGETS,
         diagnosis::TARGETS,
         audit::TARGETS,
         docker_containers::TARGETS,
@@ -91,21 +102,46 @@ pub fn all() -> Vec<Target> {
 }
 
 /// A target by name, also of those that test the harness.
-pub fn find(name: &str) -> Option<Target> {
-    all().into_iter().chain(SELF.iter().copied()).find(|target| target.name == name)
+pub fn find(name: &str) -> Result<Target> {
+    let found = all().into_iter().chain(SELF.iter().copied()).find(|target| target.name == name);
+    let names = || all().iter().map(|target| target.name).collect::<Vec<_>>().join(", ");
+    found.with_context(|| format!("there is no target {name}\nhint: the targets are {}", names()))
+}
+
+/// The dictionary of targets that read JSON.
+#[rustfmt::skip]
+const JSON: &[&str] = &[
+    "{", "}", "[", "]", ":", ",", "\"", "null", "true", "-", "0", "1e999", "1E-999", "-0", "18446744073709551616",
+    "\\u0000", "\\ud800", "\\udc00\\ud800", "\"a\":", "{\"a\":", "[[[[[[[[", "\u{feff}", "\"\"", ".5", "1.", "\\x",
+    "//", "NaN",
+];
+
+/// Separates the parts of an input that stands for several files.
+const SEPARATOR: &str = "\n--\n";
+
+fn parts(input: &[u8]) -> Vec<&[u8]> {
+    let (mut parts, mut rest) = (Vec::new(), input);
+    while let Some(end) = rest.windows(SEPARATOR.len()).position(|window| window == SEPARATOR.as_bytes()) {
+        parts.push(&rest[..end]);
+        rest = &rest[end + SEPARATOR.len()..];
+    }
+    parts.push(rest);
+    parts
+}
+
+/// The value of a step that no input can make fail.
+#[track_caller]
+#[allow(clippy::unwrap_used)]
+fn must<T, E: std::fmt::Debug>(result: Result<T, E>) -> T {
+    result.unwrap()
 }
 
 /// Targets that fail in each of the ways there are.
 const SELF: &[Target] = &[
-    Target { name: "self-panic", shape: Shape::Bytes, inputs: 1, corpus: nothing, run: |_| found() },
-    Target {
-        name: "self-overflow",
-        shape: Shape::Bytes,
-        inputs: 1,
-        corpus: nothing,
-        run: |input| seen(deeper(input.len())),
-    },
-    Target { name: "self-memory", shape: Shape::Bytes, inputs: 1, corpus: nothing, run: |_| hoard() },
+    Target { name: "self-panic", words: &[], inputs: 1, corpus: nothing, run: |_| found() },
+    Target { name: "self-overflow", words: &[], inputs: 1, corpus: nothing, run: |input| seen(deeper(input.len())) },
+    Target { name: "self-memory", words: &[], inputs: 1, corpus: nothing, run: |_| hoard() },
+    Target { name: "self-escape", words: &[], inputs: 1, corpus: nothing, run: |_| escape() },
 ];
 
 fn nothing() -> Vec<Vec<u8>> {
@@ -123,8 +159,12 @@ fn deeper(depth: usize) -> usize {
 }
 
 fn hoard() {
-    let held: Vec<Vec<u8>> = (0..1024).map(|_| vec![1; 1 << 20]).collect();
-    std::hint::black_box(held);
+    std::hint::black_box(Vec::<u8>::with_capacity(2 << 30));
+}
+
+/// Tries to create a file beside the target's directory.
+fn escape() {
+    seen(std::fs::write("../escaped", ""));
 }
 
 /// Something was read, and that is all that was asked.

@@ -2,15 +2,14 @@
 
 use super::{Target, seen, text};
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "dns", shape: Shape::Bytes, inputs: 8000, corpus: packets, run: dns },
-    Target { name: "corefile", shape: Shape::Text(COREFILE), inputs: 2000, corpus: corefiles, run: corefile },
-    Target { name: "arp", shape: Shape::Bytes, inputs: 2000, corpus: announcements, run: arp },
-    Target { name: "log-line", shape: Shape::Text(LOG), inputs: 8000, corpus: lines, run: line },
-    Target { name: "spdy", shape: Shape::Bytes, inputs: 4000, corpus: frames, run: spdy },
-    Target { name: "channel", shape: Shape::Bytes, inputs: 5000, corpus: channels, run: channel },
+    Target { name: "dns", words: &[], inputs: 8000, corpus: packets, run: dns },
+    Target { name: "corefile", words: COREFILE, inputs: 2000, corpus: corefiles, run: corefile },
+    Target { name: "arp", words: &[], inputs: 2000, corpus: announcements, run: arp },
+    Target { name: "log-line", words: LOG, inputs: 8000, corpus: lines, run: line },
+    Target { name: "spdy", words: &[], inputs: 4000, corpus: frames, run: spdy },
+    Target { name: "channel", words: &[], inputs: 5000, corpus: channels, run: channel },
 ];
 
 const LOG: &[&str] = &[" ", "\n", "stdout", "stderr", "F", "P", ":", "2026-01-02T03:04:05.000000006Z", "Z"];

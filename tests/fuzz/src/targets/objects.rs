@@ -6,16 +6,15 @@ use api::codec::{self, FieldValidation};
 use api::{Object, Resource, Table, defaults, printer, protobuf, validate};
 use json::Value;
 
-use super::{Target, seen};
+use super::{JSON, Target, seen};
 use crate::corpus;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "json", shape: Shape::Json, inputs: 1500, corpus: corpus::json, run: json },
-    Target { name: "yaml", shape: Shape::Text(YAML), inputs: 1500, corpus: corpus::yaml, run: yaml },
-    Target { name: "protobuf", shape: Shape::Bytes, inputs: 3000, corpus: corpus::protobuf, run: proto },
-    Target { name: "cbor", shape: Shape::Bytes, inputs: 5000, corpus: corpus::cbor, run: cbor },
-    Target { name: "delete-options", shape: Shape::Json, inputs: 2000, corpus: options, run: delete_options },
+    Target { name: "json", words: JSON, inputs: 1500, corpus: corpus::json, run: json },
+    Target { name: "yaml", words: YAML, inputs: 1500, corpus: corpus::yaml, run: yaml },
+    Target { name: "protobuf", words: &[], inputs: 3000, corpus: corpus::protobuf, run: proto },
+    Target { name: "cbor", words: &[], inputs: 5000, corpus: corpus::cbor, run: cbor },
+    Target { name: "delete-options", words: JSON, inputs: 2000, corpus: options, run: delete_options },
 ];
 
 const YAML: &[&str] = &[

@@ -7,15 +7,14 @@ use api::{Object, Resource, patch};
 use json::{Value, json};
 
 use super::objects::row_of;
-use super::{Target, seen};
+use super::{JSON, Target, seen};
 use crate::corpus;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "json-patch", shape: Shape::Json, inputs: 3000, corpus: operations, run: json_patch },
-    Target { name: "merge-patch", shape: Shape::Json, inputs: 2000, corpus: objects, run: merge },
-    Target { name: "strategic-patch", shape: Shape::Json, inputs: 3000, corpus: strategic_patches, run: strategic },
-    Target { name: "apply", shape: Shape::Json, inputs: 1500, corpus: objects, run: apply },
+    Target { name: "json-patch", words: JSON, inputs: 3000, corpus: operations, run: json_patch },
+    Target { name: "merge-patch", words: JSON, inputs: 2000, corpus: objects, run: merge },
+    Target { name: "strategic-patch", words: JSON, inputs: 3000, corpus: strategic_patches, run: strategic },
+    Target { name: "apply", words: JSON, inputs: 1500, corpus: objects, run: apply },
 ];
 
 static OLD: LazyLock<Object> = LazyLock::new(|| {

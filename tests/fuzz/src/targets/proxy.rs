@@ -2,34 +2,33 @@
 
 use super::{Target, text};
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
     Target {
         name: "ingress-response",
-        shape: Shape::Text(RESPONSE),
+        words: RESPONSE,
         inputs: 4000,
         corpus: responses,
         run: ingress::proxy::untrusted_response,
     },
-    Target { name: "ingress-path", shape: Shape::Text(PATH), inputs: 4000, corpus: paths, run: path },
+    Target { name: "ingress-path", words: PATH, inputs: 4000, corpus: paths, run: path },
     Target {
         name: "ingress-requests",
-        shape: Shape::Text(RESPONSE),
+        words: RESPONSE,
         inputs: 2000,
         corpus: requests,
         run: server::lenient::untrusted_requests,
     },
     Target {
         name: "ingress-proxy-header",
-        shape: Shape::Text(RESPONSE),
+        words: RESPONSE,
         inputs: 4000,
         corpus: proxy_headers,
         run: ingress::proxy::untrusted_proxy_header,
     },
     Target {
         name: "ingress-client-certificate",
-        shape: Shape::Bytes,
+        words: &[],
         inputs: 1000,
         corpus: certificates,
         run: ingress::proxy::untrusted_certificate,

@@ -10,13 +10,12 @@ use http_body_util::{BodyExt as _, Full};
 use tower::Service as _;
 
 use super::{Target, text};
-use crate::mutate::Shape;
 
 #[path = "../../../../apiserver/tests/support/memory.rs"]
 #[allow(dead_code)]
 mod memory;
 
-pub const TARGETS: &[Target] = &[Target { name: "request", shape: Shape::Text(WORDS), inputs: 600, corpus, run }];
+pub const TARGETS: &[Target] = &[Target { name: "request", words: WORDS, inputs: 600, corpus, run }];
 
 const WORDS: &[&str] = &[
     "?",

@@ -8,10 +8,8 @@ use api::{Object, Resource, custom};
 use json::{Value, json};
 
 use super::{Target, seen, text};
-use crate::mutate::Shape;
 
-pub const TARGETS: &[Target] =
-    &[Target { name: "rule", shape: Shape::Text(CEL), inputs: 1000, corpus: expressions, run: rule }];
+pub const TARGETS: &[Target] = &[Target { name: "rule", words: CEL, inputs: 1000, corpus: expressions, run: rule }];
 
 const CEL: &[&str] = &[
     "self",

@@ -11,14 +11,13 @@ use signatures::policy::Policy;
 use signatures::signature::{Format, SIGNATURE_PREDICATE, Signature};
 use signatures::verdict::{Evidence, judge};
 
-use super::{Target, seen, text};
+use super::{JSON, Target, seen, text};
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "signature", shape: Shape::Json, inputs: 500, corpus: layers, run: read_layer },
-    Target { name: "image-policy", shape: Shape::Json, inputs: 300, corpus: policies, run: read_policy },
-    Target { name: "signing-key", shape: Shape::Text(WORDS), inputs: 500, corpus: keys, run: read_key },
+    Target { name: "signature", words: JSON, inputs: 500, corpus: layers, run: read_layer },
+    Target { name: "image-policy", words: JSON, inputs: 300, corpus: policies, run: read_policy },
+    Target { name: "signing-key", words: WORDS, inputs: 500, corpus: keys, run: read_key },
 ];
 
 const WORDS: &[&str] = &["-----", "BEGIN ", "END ", "PUBLIC KEY", "ENCRYPTED SIGSTORE PRIVATE KEY", "\n", "=", "é"];

@@ -13,30 +13,17 @@ use kubelet_runtime::images::Mirror;
 
 use super::{Target, seen, text};
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
-    Target {
-        name: "label-selector",
-        shape: Shape::Text(SELECTOR),
-        inputs: 5000,
-        corpus: selectors,
-        run: label_selector,
-    },
-    Target {
-        name: "field-selector",
-        shape: Shape::Text(SELECTOR),
-        inputs: 5000,
-        corpus: selectors,
-        run: field_selector,
-    },
-    Target { name: "quantity", shape: Shape::Text(NUMBER), inputs: 8000, corpus: quantities, run: quantity },
-    Target { name: "time", shape: Shape::Text(NUMBER), inputs: 8000, corpus: times, run: time },
-    Target { name: "query", shape: Shape::Text(QUERY), inputs: 5000, corpus: queries, run: query },
-    Target { name: "path", shape: Shape::Text(QUERY), inputs: 5000, corpus: paths, run: path },
-    Target { name: "token", shape: Shape::Text(TOKEN), inputs: 4000, corpus: tokens, run: token },
-    Target { name: "pem", shape: Shape::Text(PEM), inputs: 2500, corpus: pems, run: pem },
-    Target { name: "reference", shape: Shape::Text(REFERENCE), inputs: 5000, corpus: references, run: reference },
+    Target { name: "label-selector", words: SELECTOR, inputs: 5000, corpus: selectors, run: label_selector },
+    Target { name: "field-selector", words: SELECTOR, inputs: 5000, corpus: selectors, run: field_selector },
+    Target { name: "quantity", words: NUMBER, inputs: 8000, corpus: quantities, run: quantity },
+    Target { name: "time", words: NUMBER, inputs: 8000, corpus: times, run: time },
+    Target { name: "query", words: QUERY, inputs: 5000, corpus: queries, run: query },
+    Target { name: "path", words: QUERY, inputs: 5000, corpus: paths, run: path },
+    Target { name: "token", words: TOKEN, inputs: 4000, corpus: tokens, run: token },
+    Target { name: "pem", words: PEM, inputs: 2500, corpus: pems, run: pem },
+    Target { name: "reference", words: REFERENCE, inputs: 5000, corpus: references, run: reference },
 ];
 
 const SELECTOR: &[&str] =

@@ -6,13 +6,12 @@ use app_source::delegate::Order;
 use upload::build::{FLAGS, Request};
 use upload::files::{Checked, Kind, disk_bytes, parse_list, total_bytes};
 
-use super::{Target, seen};
+use super::{JSON, Target, seen};
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
-    Target { name: "upload-files", shape: Shape::Json, inputs: 2000, corpus: lists, run: list },
-    Target { name: "upload-request", shape: Shape::Json, inputs: 2000, corpus: requests, run: request },
+    Target { name: "upload-files", words: JSON, inputs: 2000, corpus: lists, run: list },
+    Target { name: "upload-request", words: JSON, inputs: 2000, corpus: requests, run: request },
 ];
 
 const MAX_BYTES: u64 = 1 << 20;

@@ -1,10 +1,9 @@
 //! The rows of usage history, as a node sends and stores them.
 
 use super::Target;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] =
-    &[Target { name: "usage-rows", shape: Shape::Bytes, inputs: 4000, corpus, run: monitor_usage::decode_untrusted }];
+    &[Target { name: "usage-rows", words: &[], inputs: 4000, corpus, run: monitor_usage::decode_untrusted }];
 
 fn corpus() -> Vec<Vec<u8>> {
     // A Pod named `a`, with 15 seconds of CPU and memory.

@@ -6,10 +6,9 @@ use volume_transfer::archive::{Attributes, Data, Entry, ExtendedAttribute, Exten
 use volume_transfer::archive::{is_plain, read_volume};
 
 use super::Target;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] =
-    &[Target { name: "volume-archive", shape: Shape::Bytes, inputs: 2000, corpus: archives, run: archive }];
+    &[Target { name: "volume-archive", words: &[], inputs: 2000, corpus: archives, run: archive }];
 
 fn archives() -> Vec<Vec<u8>> {
     let sparse = Data { size: 1 << 40, extents: vec![Extent { offset: 4096, length: 9 }], hides_holes: false };

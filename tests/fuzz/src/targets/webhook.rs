@@ -2,28 +2,27 @@
 
 use base64::Engine as _;
 
-use super::Target;
+use super::{JSON, Target};
 use crate::corpus::texts;
-use crate::mutate::Shape;
 
 pub const TARGETS: &[Target] = &[
     Target {
         name: "conversion-review",
-        shape: Shape::Json,
+        words: JSON,
         inputs: 1000,
         corpus: reviews,
         run: apiserver::untrusted::conversion_review,
     },
     Target {
         name: "webhook-kubeconfig",
-        shape: Shape::Json,
+        words: JSON,
         inputs: 500,
         corpus: kubeconfigs,
         run: apiserver_webhook::untrusted::kubeconfig,
     },
     Target {
         name: "webhook-certificate",
-        shape: Shape::Bytes,
+        words: &[],
         inputs: 500,
         corpus: certificates,
         run: apiserver_webhook::untrusted::certificate,

@@ -2,8 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::choose;
-use crate::rng::Rng;
+use super::{Choices, choose};
 
 const STATIC_NAMES: [(&str, usize); 6] =
     [(":authority", 1), (":method", 2), (":path", 4), (":path", 5), (":scheme", 6), ("content-length", 28)];
@@ -22,7 +21,7 @@ impl Encoder {
         Self { table: VecDeque::new(), capacity: 4096 }
     }
 
-    pub fn block(&mut self, rng: &mut Rng, fields: &[(&str, &str)]) -> Vec<u8> {
+    pub fn block(&mut self, rng: &mut Choices, fields: &[(&str, &str)]) -> Vec<u8> {
         let mut block = Vec::new();
         if rng.one_in(8) {
             self.capacity = choose(rng, &[0, 100, 300, 4096]);
@@ -35,7 +34,7 @@ impl Encoder {
         block
     }
 
-    fn field(&mut self, rng: &mut Rng, name: &str, value: &str, block: &mut Vec<u8>) {
+    fn field(&mut self, rng: &mut Choices, name: &str, value: &str, block: &mut Vec<u8>) {
         let entry = (name.to_owned(), value.to_owned());
         if let Some(position) = self.table.iter().position(|known| *known == entry).filter(|_| !rng.one_in(4)) {
             return integer(0x80, 7, FIRST_DYNAMIC_INDEX + position, block);
@@ -74,7 +73,7 @@ fn integer(flags: u8, prefix_bits: u32, value: usize, block: &mut Vec<u8>) {
     }
 }
 
-fn string(rng: &mut Rng, text: &str, block: &mut Vec<u8>) {
+fn string(rng: &mut Choices, text: &str, block: &mut Vec<u8>) {
     let code = |character| CODES.iter().find(|(known, _)| *known == character).map(|(_, code)| *code);
     if rng.one_in(2)
         && let Some(bits) = text.chars().map(code).collect::<Option<String>>()

@@ -4,9 +4,7 @@ use http::{Version, header};
 use server::lenient::{Filter, HashInPath, http1};
 
 use super::server::{Log, Server};
-use super::{choose, filtered, reads};
-use crate::mutate::{Shape, mutate};
-use crate::rng::Rng;
+use super::{Choices, choose, filtered, reads};
 
 const WORDS: &[&str] = &[
     "\r\n",
@@ -25,10 +23,10 @@ const WORDS: &[&str] = &[
 /// Bodies that change if the filter takes them for requests.
 const BODIES: &[&str] = &["\"", "GET /\" HTTP/1.1\r\n\r\n", "\r\n0\r\n\r\n\"", "\"\n\n\"é"];
 
-pub fn run(rng: &mut Rng) {
+pub fn run(rng: &mut Choices) {
     let mut input: Vec<u8> = (0..=rng.below(4)).flat_map(|_| request(rng).into_bytes()).collect();
     if rng.one_in(2) {
-        input = mutate(Shape::Text(WORDS), &input, &input, rng);
+        super::corrupt(rng, &mut input, WORDS);
         input.truncate(4096);
     }
     let shown = input.escape_ascii().to_string();
@@ -64,7 +62,7 @@ fn compare_progress(filter: &mut http1::Filter, log: &Log, shown: &str) {
     }
 }
 
-fn request(rng: &mut Rng) -> String {
+fn request(rng: &mut Choices) -> String {
     let target = choose(rng, &["/", "/\"", "/\"", "/a\"b?c", "/é?é", "/\"/é", "http://a/\"", "/<?\"#"]);
     let mut text = format!("{}PUT {target} HTTP/1.1{}", choose(rng, &["", "", "\r\n", "\n"]), line_end(rng));
     let rare = ["Upgrade: a", "Expect: 100-continue", "X-Content-Length: 9", "Content-Length: 1"];
@@ -85,8 +83,8 @@ fn request(rng: &mut Rng) -> String {
     text + line_end(rng) + &body
 }
 
-fn chunks(rng: &mut Rng) -> String {
-    let size_line = |rng: &mut Rng, size: usize| {
+fn chunks(rng: &mut Choices) -> String {
+    let size_line = |rng: &mut Choices, size: usize| {
         let extension = if rng.one_in(3) { format!(";\"{}", padding(rng, "x")) } else { String::new() };
         format!("{}{size:x}{}{extension}\r\n", padding(rng, "0"), padding(rng, " "))
     };
@@ -102,11 +100,11 @@ fn chunks(rng: &mut Rng) -> String {
     text + "\r\n"
 }
 
-fn line_end(rng: &mut Rng) -> &'static str {
+fn line_end(rng: &mut Choices) -> &'static str {
     if rng.one_in(6) { "\n" } else { "\r\n" }
 }
 
 /// Sometimes makes a line about as long as the part of it that the filter reads.
-fn padding(rng: &mut Rng, unit: &str) -> String {
+fn padding(rng: &mut Choices, unit: &str) -> String {
     unit.repeat(if rng.one_in(12) { 40 + rng.below(30) } else { rng.below(2) })
 }

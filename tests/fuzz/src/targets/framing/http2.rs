@@ -5,9 +5,7 @@ use server::lenient::{Filter, HashInPath};
 
 use super::hpack::Encoder;
 use super::server::{Request, Server};
-use super::{choose, filtered, reads};
-use crate::mutate::{Shape, mutate};
-use crate::rng::Rng;
+use super::{Choices, choose, filtered, reads};
 
 /// With an empty SETTINGS frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -31,14 +29,14 @@ struct Frame {
 }
 
 impl Frame {
-    fn encode(&self, rng: &mut Rng) -> Vec<u8> {
+    fn encode(&self, rng: &mut Choices) -> Vec<u8> {
         // A receiver must ignore the reserved bit.
         let stream = self.stream | u32::from(rng.one_in(10)) << 31;
         let length = (self.payload.len() as u32).to_be_bytes();
         [&length[1..], &[self.kind, self.flags], &stream.to_be_bytes(), &self.payload].concat()
     }
 
-    fn maybe_padded(mut self, rng: &mut Rng) -> Self {
+    fn maybe_padded(mut self, rng: &mut Choices) -> Self {
         if rng.one_in(4) {
             let padding = vec![0; rng.below(12)];
             self.payload = [&[padding.len() as u8], &self.payload[..], &padding].concat();
@@ -48,7 +46,7 @@ impl Frame {
     }
 }
 
-pub fn run(rng: &mut Rng) {
+pub fn run(rng: &mut Choices) {
     let (count, is_valid) = (1 + rng.below(5), rng.one_in(2));
     let mut frames = connection(rng, count);
     if !is_valid {
@@ -95,7 +93,7 @@ pub fn run(rng: &mut Rng) {
 }
 
 /// The frames of valid requests, whose bodies are interleaved.
-fn connection(rng: &mut Rng, count: usize) -> Vec<Frame> {
+fn connection(rng: &mut Choices, count: usize) -> Vec<Frame> {
     let (mut frames, mut encoder, mut open) = (Vec::new(), Encoder::new(), Vec::new());
     let data = |flags, stream| Frame { kind: DATA, flags, stream, payload: BODY.to_vec() };
     let length = (2 * BODY.len()).to_string();
@@ -127,7 +125,7 @@ fn connection(rng: &mut Rng, count: usize) -> Vec<Frame> {
     frames
 }
 
-fn header_frames(rng: &mut Rng, stream: u32, mut flags: u8, mut block: Vec<u8>) -> Vec<Frame> {
+fn header_frames(rng: &mut Choices, stream: u32, mut flags: u8, mut block: Vec<u8>) -> Vec<Frame> {
     let (mut frames, mut end) = (Vec::new(), END_HEADERS);
     for _ in 0..choose(rng, &[0, 0, 0, 1, 2]) {
         let payload = block.split_off(rng.below(block.len() + 1));
@@ -142,7 +140,7 @@ fn header_frames(rng: &mut Rng, stream: u32, mut flags: u8, mut block: Vec<u8>) 
     frames
 }
 
-fn damage(rng: &mut Rng, frames: &mut Vec<Frame>) {
+fn damage(rng: &mut Choices, frames: &mut Vec<Frame>) {
     let (index, other) = (rng.below(frames.len()), rng.below(frames.len()));
     let (donor, frame) = (frames[other].clone(), &mut frames[index]);
     match rng.below(9) {
@@ -162,7 +160,7 @@ fn damage(rng: &mut Rng, frames: &mut Vec<Frame>) {
             frames.insert(index, Frame { kind: PUSH_PROMISE, flags: END_HEADERS, stream: 1, payload });
         }
         _ => {
-            frame.payload = mutate(Shape::Bytes, &frame.payload, &donor.payload, rng);
+            super::corrupt(rng, &mut frame.payload, &[donor.payload]);
             frame.payload.truncate(17_000);
         }
     }
