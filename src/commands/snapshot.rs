@@ -139,7 +139,7 @@ fn to_json(state: &State) -> serde_json::Value {
 /// The nodes would stop all their Pods, and lose the claims of their volumes.
 fn require_same_cluster(file: &Path, state: &State, dir: &Path) -> Result<()> {
     match cluster_of(dir)? {
-        Some(layout) if Relation::of_snapshot(&layout, state) == Relation::Other => bail!(
+        Some(layout) if Relation::of_snapshot(&layout, state)? == Relation::Other => bail!(
             "cannot restore: {} is the snapshot of another cluster than the one in {}\nhint: check the file, or put \
              that cluster's pki/ in place first. To restore it with the present keys, pass --replace-cluster",
             file.display(),
