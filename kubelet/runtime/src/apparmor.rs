@@ -35,19 +35,32 @@ const RULES: &str = "profile cox-default flags=(attach_disconnected,mediate_dele
 ";
 const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
 
+/// Whether the kernel enforces profiles, or that cannot be read now. A Pod is not rejected for a failed read: the
+/// creation of its containers checks again.
+pub fn may_be_enabled() -> bool {
+    is_enabled().unwrap_or(true)
+}
+
 /// Whether the kernel enforces profiles.
-pub fn is_enabled() -> bool {
-    std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|text| text.starts_with(b"Y"))
+fn is_enabled() -> io::Result<bool> {
+    match util::fs::read("/sys/module/apparmor/parameters/enabled") {
+        // A node that is itself a container may be denied this file.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(false),
+        text => Ok(text?.is_some_and(|text| text.starts_with(b"Y"))),
+    }
 }
 
 /// The loaded profile that such a container is to have. Fails where one is asked for that it cannot have.
 pub fn profile(security: &SecurityContext, patience: Duration) -> io::Result<Option<String>> {
-    let parser = || PARSERS.into_iter().find(|path| Path::new(path).exists());
+    let parser = || {
+        let found = |path| util::fs::exists(path).map(|exists| exists.then_some(path)).transpose();
+        PARSERS.into_iter().find_map(found).transpose()
+    };
     match &security.apparmor_profile {
         _ if security.privileged => Ok(None),
         Some(AppArmorProfile::Unconfined) => Ok(None),
-        None if !is_enabled() || parser().is_none() => Ok(None),
-        Some(_) if !is_enabled() => Err(io::Error::other("apparmor is not supported")),
+        None if !is_enabled()? || parser()?.is_none() => Ok(None),
+        Some(_) if !is_enabled()? => Err(io::Error::other("apparmor is not supported")),
         Some(AppArmorProfile::Localhost(name)) if is_loaded(name)? => Ok(Some(name.clone())),
         Some(AppArmorProfile::Localhost(name)) => Err(io::Error::other(format!("apparmor profile not found {name}"))),
         None | Some(AppArmorProfile::RuntimeDefault) => {
@@ -56,7 +69,7 @@ pub fn profile(security: &SecurityContext, patience: Duration) -> io::Result<Opt
             let mut loaded = LOADED.lock();
             // A lab may run another version than the host's cluster, whose Pods use this profile.
             if !(*loaded || namespaces::isolation::is_lab_node()) || !is_loaded(DEFAULT)? {
-                let parser = parser().ok_or_else(|| io::Error::other("apparmor_parser is not installed"))?;
+                let parser = parser()?.ok_or_else(|| io::Error::other("apparmor_parser is not installed"))?;
                 let source = default_source(Path::new("/etc/apparmor.d"));
                 helper::run(Command::new(parser).args(["--replace", "--skip-cache"]), source.as_bytes(), patience)?;
                 *loaded = true;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use nix::errno::Errno;
 use parking_lot::Mutex;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::mpsc;
@@ -30,7 +31,17 @@ thread_local! {
 /// Receives one message. An empty one is the peer's end.
 fn receive(from: &OwnedFd) -> io::Result<(Vec<u8>, Vec<OwnedFd>)> {
     BUFFER.with_borrow_mut(|buffer| {
-        let (length, fds) = socket::receive(from.as_fd(), buffer)?;
+        let (length, fds) = match socket::receive(from.as_fd(), buffer) {
+            // The message arrived without its descriptors. Only that request fails: a lost connection ends the Pod.
+            Err(errno @ (Errno::ENOBUFS | Errno::EMSGSIZE)) => {
+                let first = serde_json::Deserializer::from_slice(buffer).into_iter::<Message>().next();
+                let Some(Ok(Message::Reply { number, .. })) = first else { return Err(errno.into()) };
+                let message = "receive file descriptors from the shim: too many open files".to_owned();
+                let failure = Message::Reply { number, reply: Reply::Failed { message } };
+                return Ok((serde_json::to_vec(&failure)?, Vec::new()));
+            }
+            other => other?,
+        };
         Ok((buffer.get(..length).unwrap_or(&[]).to_vec(), fds))
     })
 }
@@ -147,6 +158,13 @@ impl Connection {
             Some(answer) => Ok(answer),
             None => Err(failed("the Pod's shim has exited".into())),
         }
+    }
+
+    /// Ends the connection, and leaves the shim running.
+    pub fn close(&self) {
+        let socket = std::os::fd::AsRawFd::as_raw_fd(&self.socket);
+        // Fails only if it has ended already.
+        let _ = nix::sys::socket::shutdown(socket, nix::sys::socket::Shutdown::Both);
     }
 
     pub fn is_lost(&self) -> bool {

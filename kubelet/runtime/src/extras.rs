@@ -99,7 +99,7 @@ impl RootFs {
     /// A directory cannot be created.
     pub fn create_directories(&self) -> io::Result<()> {
         let upper = self.directory.join("upper");
-        if !upper.exists() {
+        if !util::fs::exists(&upper)? {
             files::private_directory(&upper)?;
             files::open_to_all(&upper)?;
         }

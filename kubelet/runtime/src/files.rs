@@ -16,6 +16,11 @@ pub fn sync(path: &Path) -> io::Result<()> {
     synced.map_err(|error| io::Error::new(error.kind(), format!("sync {}: {error}", path.display())))
 }
 
+/// Reads a JSON file. `None` if it is absent, or does not parse, as after a power cut.
+pub fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    Ok(util::fs::read(path)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+}
+
 /// Writes a file for root alone that nobody looks at before it is named elsewhere.
 pub fn private(path: &Path, content: &[u8]) -> io::Result<()> {
     let written = OpenOptions::new()

@@ -31,8 +31,9 @@ mod spec;
 mod state;
 pub mod syscall;
 mod sysctl;
+mod transient;
 
-pub use apparmor::is_enabled as has_apparmor;
+pub use apparmor::may_be_enabled as has_apparmor;
 pub use config::{Config, NetworkRole};
 pub use core::{Core, Input, Output, Process, ProcessHandle, inspect, signal_number};
 pub use directory_lock::DirectoryLock;

@@ -60,13 +60,19 @@ fn is_routable(ip: &IpAddr) -> bool {
 }
 
 fn read_file(path: &Path) -> String {
-    let mut bytes = Vec::new();
-    // Opening a FIFO would block.
-    if path.is_file()
-        && let Err(error) = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes))
-    {
+    let read = || -> std::io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        // Opening a FIFO would block.
+        if util::fs::is_file(path)? {
+            File::open(path)?.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
+        }
+        Ok(bytes)
+    };
+    // A Pod keeps the result for its whole life.
+    let bytes = crate::transient::retry(read).unwrap_or_else(|error| {
         tracing::warn!(path = %path.display(), %error, "failed to read the node's resolver configuration");
-    }
+        Vec::new()
+    });
     String::from_utf8_lossy(&bytes).into_owned()
 }
 

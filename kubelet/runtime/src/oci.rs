@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::config::Config;
 use crate::cri::RuntimeHandler;
+use crate::transient::{is_transient, retry};
 use crate::{gvisor, helper};
 
 /// In a container's directory: the runtime's own state goes with it.
@@ -35,9 +36,10 @@ pub fn detect(config: &Config) -> Vec<Handler> {
     let own = std::env::var_os("PATH").unwrap_or_default();
     let directories = std::env::split_paths(&own).chain(std::env::split_paths(PATH));
     let directories: Vec<PathBuf> = directories.filter(|directory| directory.is_absolute()).collect();
+    let is_file = |path: &PathBuf| retry(|| util::fs::is_file(path)).unwrap_or(false);
     let find = |(name, file): (&str, &str)| {
-        let program = directories.iter().map(|directory| directory.join(file)).find(|path| path.is_file())?;
-        let handler = Handler::ask(name, &program, config.patience);
+        let program = directories.iter().map(|directory| directory.join(file)).find(is_file)?;
+        let handler = retry(|| Handler::ask(name, &program, config.patience));
         handler.inspect_err(|error| tracing::warn!(%error, "ignoring an installed OCI runtime")).ok()
     };
     WELL_KNOWN.into_iter().filter(|(name, _)| !config.handlers.contains_key(*name)).filter_map(find).collect()
@@ -53,7 +55,12 @@ pub struct Handler {
 impl Handler {
     /// Asks the program what it can do. One that does not know the question has no features.
     pub fn ask(name: &str, program: &Path, patience: Duration) -> io::Result<Handler> {
-        let version = helper::run(Command::new(program).arg("--version"), &[], patience);
+        let version = match helper::run(Command::new(program).arg("--version"), &[], patience) {
+            Err(error) if is_transient(&error) => {
+                return Err(io::Error::new(error.kind(), format!("runtime handler {name}: {error}")));
+            }
+            version => version,
+        };
         if version.is_ok_and(|text| text.starts_with("runsc version")) {
             let features = RuntimeHandler { name: name.to_owned(), ..RuntimeHandler::default() };
             return Ok(Handler { program: program.to_owned(), is_gvisor: true, features });
@@ -99,7 +106,7 @@ impl Delegated<'_> {
 
     /// Lets the runtime give back what it has of the container, if it ever heard of it.
     pub fn delete(&self, patience: Duration) -> io::Result<()> {
-        if !self.bundle.join(STATE).exists() {
+        if !util::fs::exists(self.bundle.join(STATE))? {
             return Ok(());
         }
         helper::run(self.command().args(["delete", "--force", self.id]), &[], patience).map(drop)

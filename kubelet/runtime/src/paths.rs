@@ -1,7 +1,8 @@
 //! Paths as a container sees them: symbolic links resolved inside its root, and lookups in a stack of image layers.
 
 use std::ffi::OsString;
-use std::fs::{self, Metadata};
+use std::fs::Metadata;
+use std::io::ErrorKind::{InvalidFilename, InvalidInput};
 use std::path::{Component, Path, PathBuf};
 
 use crate::syscall::fs::xattr;
@@ -48,14 +49,19 @@ pub struct LayerFile {
 
 /// Finds what an overlay of `layers` (topmost first) has at `path`, which is relative and has no `..`. No link is
 /// followed. A deleted file is returned as its whiteout, a character device.
-pub fn find_in_layers(layers: &[PathBuf], path: &Path) -> Option<LayerFile> {
+pub fn try_find_in_layers(layers: &[PathBuf], path: &Path) -> std::io::Result<Option<LayerFile>> {
     let mut directories = layers.to_vec();
     let mut topmost = None;
     for name in path {
         topmost = None;
         for parent in std::mem::take(&mut directories) {
             let path = parent.join(name);
-            let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
+            let metadata = match util::fs::symlink_metadata(&path) {
+                Ok(Some(metadata)) => metadata,
+                // A name that is too long, or has a zero byte, names no file.
+                Err(error) if !matches!(error.kind(), InvalidFilename | InvalidInput) => return Err(error),
+                Ok(None) | Err(_) => continue,
+            };
             let merges = metadata.is_dir() && xattr(&path, c"trusted.overlay.opaque").is_none_or(|mark| mark != b"y");
             if metadata.is_dir() {
                 directories.push(path.clone());
@@ -66,7 +72,12 @@ pub fn find_in_layers(layers: &[PathBuf], path: &Path) -> Option<LayerFile> {
             }
         }
     }
-    topmost
+    Ok(topmost)
+}
+
+/// As [`try_find_in_layers`], but `None` after an error too. Only for a result that decides nothing.
+pub fn find_in_layers(layers: &[PathBuf], path: &Path) -> Option<LayerFile> {
+    try_find_in_layers(layers, path).ok()?
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::io;
 use crate::cgroup::Layout;
 use crate::config::Config;
 use crate::state::{self, ContainerRecord};
+use crate::transient::retry;
 use crate::{files, network, syscall};
 
 /// Takes all away. No core may have the directory open. The error names what could not be removed; the rest is gone.
@@ -21,14 +22,16 @@ pub fn reset(config: &Config) -> io::Result<()> {
     // Containers first: a shim that sees one die only writes that down.
     keep(layout.remove(&config.cgroup_root));
     // Only its record names a cgroup outside the root. The record is written before the cgroup is created.
-    for container in std::fs::read_dir(config.root.join("containers")).into_iter().flatten().flatten() {
-        let record: Option<ContainerRecord> = state::load(&container.path());
-        keep(record.and_then(|record| record.config.extras.cgroup).map_or(Ok(()), |cgroup| layout.remove(&cgroup)));
+    let list = |name: &str| retry(|| util::fs::list(config.root.join(name)));
+    for container in list("containers").map_err(|error| keep(Err(error))).unwrap_or_default() {
+        let record = retry(|| state::load::<ContainerRecord>(&container.path));
+        let cgroup = record.map(|record| record.and_then(|record| record.config.extras.cgroup));
+        keep(cgroup.and_then(|cgroup| cgroup.map_or(Ok(()), |cgroup| layout.remove(&cgroup))));
     }
-    keep(end_shims(config));
-    for sandbox in std::fs::read_dir(config.root.join("sandboxes")).into_iter().flatten().flatten() {
+    keep(retry(|| end_shims(config)));
+    for sandbox in list("sandboxes").map_err(|error| keep(Err(error))).unwrap_or_default() {
         // A plugin's agent and its API server are gone by now.
-        keep(network::cni::detach(config, &sandbox.file_name().to_string_lossy(), network::cni::OnFailure::GiveUp));
+        keep(network::cni::detach(config, &sandbox.name.to_string_lossy(), network::cni::OnFailure::GiveUp));
     }
     keep(network::cni::published::remove(&config.root));
     if !config.transient {

@@ -9,7 +9,7 @@ use crate::cri::{ContainerConfig, PodSandboxConfig, User};
 use crate::files;
 use crate::shim::protocol::{Exit, Network};
 
-const FILE: &str = "state.json";
+pub const FILE: &str = "state.json";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SandboxState {
@@ -85,13 +85,13 @@ pub fn save<T: Serialize>(directory: &Path, state: &T) -> std::io::Result<()> {
 }
 
 /// `None` when it is not there or not whole.
-pub fn load<T: for<'a> Deserialize<'a>>(directory: &Path) -> Option<T> {
-    serde_json::from_slice(&std::fs::read(directory.join(FILE)).ok()?).ok()
+pub fn load<T: for<'a> Deserialize<'a>>(directory: &Path) -> std::io::Result<Option<T>> {
+    files::read_json(&directory.join(FILE))
 }
 
 /// How the container ended, as its shim, or the core itself, left it.
-pub fn load_exit(directory: &Path) -> Option<Exit> {
-    serde_json::from_slice(&std::fs::read(directory.join(crate::shim::EXIT_FILE)).ok()?).ok()
+pub fn load_exit(directory: &Path) -> std::io::Result<Option<Exit>> {
+    files::read_json(&directory.join(crate::shim::EXIT_FILE))
 }
 
 pub fn save_exit(directory: &Path, exit: &Exit) -> std::io::Result<()> {

@@ -39,8 +39,42 @@ fn containers_go_on_while_the_core_is_away() {
     });
 }
 
+#[test]
+#[ignore = "needs root, busybox"]
+fn an_unreadable_record_refuses_the_start_and_harms_no_container() {
+    isolated(|| async {
+        let mut node = Node::with_image().await;
+        let sandbox = node.sandbox().await;
+        let id = node.start(&sandbox, "sleep 1000").await;
+        for (directory, is_damaged) in [
+            (format!("containers/{id}"), false),
+            (format!("containers/{id}"), true),
+            (format!("sandboxes/{sandbox}"), false),
+            (format!("sandboxes/{sandbox}"), true),
+        ] {
+            close(&mut node).await;
+            let file = node.config.root.join(&directory).join("state.json");
+            let kept = file.with_extension("kept");
+            std::fs::rename(&file, &kept).unwrap();
+            if is_damaged { std::fs::write(&file, "{") } else { std::os::unix::fs::symlink(&file, &file) }.unwrap();
+            let error = Core::open(node.config.clone()).await.err().unwrap().to_string();
+            assert!(error.contains(&format!("{directory}/state.json")), "{error}");
+            std::fs::rename(&kept, &file).unwrap();
+            node.core = Core::open(node.config.clone()).await.unwrap();
+            assert_eq!(node.core.container_status(&id).await.unwrap().state, ContainerState::Running);
+        }
+        node.remove(&sandbox).await;
+    });
+}
+
 /// Drops the core, as a kill would, and opens another.
 async fn reopen(node: &mut Node) {
+    close(node).await;
+    node.core = Core::open(node.config.clone()).await.unwrap();
+}
+
+/// Drops the core, as a kill would.
+async fn close(node: &mut Node) {
     let weak = std::sync::Arc::downgrade(&node.core);
     let placeholder = Core::open({
         let mut other = node.config.clone();
@@ -55,7 +89,6 @@ async fn reopen(node: &mut Node) {
     while weak.strong_count() > 0 {
         tokio::task::yield_now().await;
     }
-    node.core = Core::open(node.config.clone()).await.unwrap();
 }
 
 #[test]

@@ -71,10 +71,12 @@ pub fn listen(path: &Path) -> io::Result<UnixListener> {
     use std::os::unix::fs::PermissionsExt as _;
     let named = |error: io::Error| io::Error::new(error.kind(), format!("listen on {}: {error}", path.display()));
     if let Some(directory) = path.parent() {
-        std::fs::create_dir_all(directory).map_err(named)?;
+        util::fs::create_dir_all(directory).map_err(named)?;
     }
-    if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        return Err(named(io::ErrorKind::AddrInUse.into()));
+    match std::os::unix::net::UnixStream::connect(path) {
+        Ok(_) => return Err(named(io::ErrorKind::AddrInUse.into())),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {}
+        Err(error) => return Err(named(error)),
     }
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(named(error)),

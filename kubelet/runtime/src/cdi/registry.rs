@@ -1,6 +1,6 @@
 //! Reads CDI specifications and finds the devices that a container names.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
@@ -101,9 +101,11 @@ fn read(path: &Path) -> Result<Spec, String> {
 fn load(directories: &[&Path]) -> (Vec<Loaded>, Vec<String>) {
     let (mut loaded, mut broken) = (Vec::new(), Vec::new());
     for (priority, directory) in directories.iter().enumerate() {
-        let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-        let is_spec = |path: &PathBuf| path.extension().is_some_and(|e| e == "json" || e == "yaml") && path.is_file();
-        for path in paths.filter(is_spec).take(MAX_FILES) {
+        let entries = util::fs::list(directory).map_err(|error| broken.push(error.to_string())).unwrap_or_default();
+        let has_extension = |path: &PathBuf| path.extension().is_some_and(|e| e == "json" || e == "yaml");
+        // A file that cannot be inspected is reported when it is read.
+        let is_spec = |path: &PathBuf| has_extension(path) && util::fs::is_file(path).unwrap_or(true);
+        for path in entries.into_iter().map(|entry| entry.path).filter(is_spec).take(MAX_FILES) {
             match read(&path) {
                 Ok(spec) => loaded.push(Loaded { priority, path, spec }),
                 Err(why) => broken.push(format!("{} is invalid: {why}", path.display())),
@@ -169,12 +171,12 @@ mod tests {
     fn the_later_directory_wins_and_common_edits_apply_once() {
         let (etc, run) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let directories = [etc.path(), run.path()];
-        fs::write(etc.path().join("a.yaml"), spec("etc")).unwrap();
-        fs::write(run.path().join("a.yaml"), spec("run")).unwrap();
-        fs::write(run.path().join("a.yaml.tmp"), spec("partial")).unwrap();
+        std::fs::write(etc.path().join("a.yaml"), spec("etc")).unwrap();
+        std::fs::write(run.path().join("a.yaml"), spec("run")).unwrap();
+        std::fs::write(run.path().join("a.yaml.tmp"), spec("partial")).unwrap();
         let edits = resolve(&directories, &["a.test/gpu=0", "a.test/gpu=one", "a.test/gpu=0"]).unwrap();
         assert_eq!(edits.env, ["ALL=run", "ZERO=run", "ONE=1"]);
-        fs::write(run.path().join("b.yaml"), spec("twice")).unwrap();
+        std::fs::write(run.path().join("b.yaml"), spec("twice")).unwrap();
         assert!(resolve(&directories, &["a.test/gpu=0"]).unwrap_err().contains("is defined in both"));
     }
 
@@ -198,8 +200,9 @@ mod tests {
     #[test]
     fn errors_name_the_known_devices_and_the_broken_files() {
         let directory = tempfile::tempdir().unwrap();
-        fs::write(directory.path().join("a.yaml"), spec("x")).unwrap();
-        fs::write(directory.path().join("b.json"), r#"{"cdiVersion": "2.0.0", "kind": "b/c", "devices": []}"#).unwrap();
+        std::fs::write(directory.path().join("a.yaml"), spec("x")).unwrap();
+        std::fs::write(directory.path().join("b.json"), r#"{"cdiVersion": "2.0.0", "kind": "b/c", "devices": []}"#)
+            .unwrap();
         let error = |name| resolve(&[directory.path()], &[name]).unwrap_err();
         let unknown = error("b/c=0");
         assert!(unknown.contains("define a.test/gpu=0, a.test/gpu=one; "), "{unknown}");

@@ -60,6 +60,16 @@ pub fn kill_all(directories: &[PathBuf]) {
     }
 }
 
+/// As [`kill_all`], for a caller that does not wait for the exits. Fails if a process may have been missed.
+pub fn kill_all_checked(directories: &[PathBuf]) -> io::Result<()> {
+    kill_all(directories);
+    for pid in directories.first().map_or(Ok(Vec::new()), |directory| try_processes(directory))? {
+        // It may have exited meanwhile.
+        let _ = crate::syscall::process::signal(pid, libc::SIGKILL);
+    }
+    Ok(())
+}
+
 fn kill_group(directory: &Path) {
     if fs::write(directory.join("cgroup.kill"), "1").is_ok() {
         return;
@@ -85,4 +95,19 @@ pub fn processes(directory: &Path) -> Vec<i32> {
         found.extend(processes(&child));
     }
     found
+}
+
+/// As [`processes`], but never partial. A group that is gone has none, and a threaded one has them in its parent.
+pub fn try_processes(directory: &Path) -> io::Result<Vec<i32>> {
+    let has_none =
+        |error: &io::Error| matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV | libc::EOPNOTSUPP));
+    let (text, children) = match (fs::read_to_string(directory.join("cgroup.procs")), children(directory)) {
+        (Err(error), _) | (_, Err(error)) if !has_none(&error) => return Err(error),
+        (text, children) => (text.unwrap_or_default(), children.unwrap_or_default()),
+    };
+    let mut found: Vec<i32> = text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect();
+    for child in children {
+        found.extend(try_processes(&child)?);
+    }
+    Ok(found)
 }

@@ -13,7 +13,9 @@ impl Layout {
     /// The kernel refuses a value, or lacks the controller.
     pub fn set_extra(&self, path: &str, limits: &ExtraLimits, memory: i64) -> io::Result<()> {
         for (controller, name, value) in self.extra_writes(limits, memory) {
-            match self.directory(controller, path).map(|directory| directory.join(name)).filter(|file| file.exists()) {
+            let file = self.directory(controller, path).map(|directory| directory.join(name));
+            let exists = file.as_ref().map_or(Ok(false), util::fs::exists)?;
+            match file.filter(|_| exists) {
                 Some(file) => fs::write(&file, &value).map_err(|e| named(e, &format!("write {value} to"), &file))?,
                 None if name.contains("sw") => {}
                 None => return Err(io::Error::other(format!("set {name}: the cgroup controller is not available"))),

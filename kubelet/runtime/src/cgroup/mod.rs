@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use util::sort::Sort;
 
 pub use devices::{ANY_ACCESS, DeviceKind, DeviceRule, MKNOD, access};
-pub use end::{kill_all, processes};
+pub use end::{kill_all, kill_all_checked, processes, try_processes};
 pub use limits::Limits;
 pub use placement::Placement;
 pub use stats::{Pressure, Stalled, Usage, oom_killed, pressure, usage};
@@ -136,7 +136,7 @@ impl Layout {
     /// Makes the group with its parents; on version 2 the parents hand on every controller that they have.
     pub fn create(&self, path: &str) -> io::Result<()> {
         for directory in self.directories(path) {
-            fs::create_dir_all(&directory).map_err(|error| named(error, "make control group", &directory))?;
+            util::fs::create_dir_all(&directory).map_err(|error| named(error, "make control group", &directory))?;
         }
         if let Layout::V1 { .. } = self {
             return self.inherit_cpuset(path);
@@ -165,8 +165,9 @@ impl Layout {
         Ok(())
     }
 
+    /// Whether the group may exist: also true if it cannot be inspected, so that nobody takes it for their own.
     pub fn exists(&self, path: &str) -> bool {
-        self.directories(path).iter().any(|directory| directory.exists())
+        self.directories(path).iter().any(|directory| util::fs::exists(directory).unwrap_or(true))
     }
 
     /// Kills what is in the group and below, and removes both. A group that is not there is fine.

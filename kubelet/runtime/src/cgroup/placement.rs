@@ -38,7 +38,7 @@ impl Layout {
 
     /// Creates the group also in cgroup v1's hierarchies without controllers, such as `name=systemd`.
     pub fn create_named(&self, path: &str) -> io::Result<()> {
-        self.named_directories(path).iter().try_for_each(fs::create_dir_all)
+        self.named_directories(path).iter().try_for_each(util::fs::create_dir_all)
     }
 
     /// Like [`Self::placement`], for a group that [`Self::create_named`] has completed.
@@ -53,7 +53,7 @@ impl Layout {
     /// The unified hierarchy of a hybrid layout is left out, because joining it takes the slow lock.
     fn named_directories(&self, path: &str) -> Vec<PathBuf> {
         let Layout::V1 { named, .. } = self else { return Vec::new() };
-        let mounts = named.iter().filter(|mount| mount.join("tasks").exists());
+        let mounts = named.iter().filter(|mount| util::fs::exists(mount.join("tasks")).unwrap_or(true));
         mounts.map(|mount| mount.join(path.trim_start_matches('/'))).collect()
     }
 }

@@ -160,7 +160,7 @@ fn create_link_targets(paths: &Paths<'_>, path: &Path, volume: &File) {
 /// that directory always exists, so programs rely on it.
 fn seed(mount: &Mount, path: &Path, content: &Content) -> io::Result<()> {
     let Some((parent, name)) = path.parent().zip(path.file_name()).filter(|_| !mount.readonly) else { return Ok(()) };
-    fs::create_dir_all(&mount.host_path)?;
+    util::fs::create_dir_all(&mount.host_path)?;
     let volume = File::open(&mount.host_path)?;
     // A link in the volume may lead anywhere in the container, so a path through one is left alone.
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);

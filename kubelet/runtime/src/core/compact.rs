@@ -86,10 +86,11 @@ impl Core {
         }
     }
 
-    /// A container's whole configuration, and its resources as they were last set. Blocks.
+    /// A container's whole configuration, and its resources as they were last set. Blocks. It is only
+    /// displayed, so the compacted one stands in for a record that cannot be read.
     pub(super) fn container_config(&self, container: &Container) -> (ContainerConfig, Resources) {
         let directory = self.config.container_directory(&container.record.id);
-        match container.packed.as_ref().and_then(|_| state::load::<ContainerRecord>(&directory)) {
+        match container.packed.as_ref().and_then(|_| state::load::<ContainerRecord>(&directory).ok()?) {
             Some(saved) => (saved.config.clone(), saved.config.resources),
             None => (container.record.config.clone(), container.resources.lock().clone()),
         }
@@ -99,6 +100,6 @@ impl Core {
     pub(super) fn sandbox_config(&self, sandbox: &Sandbox) -> PodSandboxConfig {
         let state = sandbox.state.lock().clone();
         let directory = self.config.sandbox_directory(&state.id);
-        sandbox.packed.get().and_then(|_| state::load::<SandboxState>(&directory)).unwrap_or(state).config
+        sandbox.packed.get().and_then(|_| state::load::<SandboxState>(&directory).ok()?).unwrap_or(state).config
     }
 }

@@ -313,7 +313,7 @@ impl Drop for Abort {
     }
 }
 
-fn kill(id: &str) -> Request {
+pub(super) fn kill(id: &str) -> Request {
     Request::Signal { container: id.to_owned(), signal: libc::SIGKILL, all: true }
 }
 

@@ -43,8 +43,11 @@ fn parse(status: &str, signal: i32) -> Option<Disposition> {
 }
 
 /// A signalfd takes a blocked signal without a trace, so the process could later seem to have discarded it.
+#[expect(clippy::disallowed_methods, reason = "only the first of any number of descriptors are read")]
 fn has_signalfd(pid: i32) -> bool {
-    let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten().take(MAX_FILES);
+    // In doubt the signal counts as received, so that it is never sent twice.
+    let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return true };
+    let files = files.flatten().take(MAX_FILES);
     files.filter_map(|file| fs::read_link(file.path()).ok()).any(|link| link.as_os_str() == "anon_inode:[signalfd]")
 }
 

@@ -65,8 +65,9 @@ fn path_of(directory: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()))
 }
 
+#[expect(clippy::disallowed_methods, reason = "a volume may have any number of entries")]
 fn state(volume: &File) -> io::Result<State> {
-    if path_of(volume).join(name(COMPLETE)).symlink_metadata().is_ok_and(|it| it.is_dir()) {
+    if util::fs::symlink_metadata(path_of(volume).join(name(COMPLETE)))?.is_some_and(|it| it.is_dir()) {
         return Ok(State::Copied);
     }
     for entry in fs::read_dir(path_of(volume))? {
@@ -97,7 +98,7 @@ fn fill(source: &File, volume: &File) -> io::Result<()> {
             at::make_directory(&directory, PARTIAL, 0o700)?;
             let copy = open(PARTIAL)?;
             copy_directory(source, &copy, |_| false)?;
-            if fs::read_dir(path_of(&copy))?.next().is_some() {
+            if !util::fs::list(path_of(&copy))?.is_empty() {
                 at::sync_filesystem(&copy)?;
             }
             fs::rename(root.join(name(PARTIAL)), root.join(name(COMPLETE)))?;
@@ -110,10 +111,10 @@ fn fill(source: &File, volume: &File) -> io::Result<()> {
         fchown(volume, Some(metadata.uid()), Some(metadata.gid()))?;
         volume.set_permissions(metadata.permissions())?;
     }
-    for entry in fs::read_dir(path_of(&copy))?.collect::<io::Result<Vec<_>>>()? {
-        let target = root.join(entry.file_name());
-        if target.symlink_metadata().is_err() {
-            fs::rename(entry.path(), target)?;
+    for entry in util::fs::list(path_of(&copy))? {
+        let target = root.join(entry.name);
+        if util::fs::symlink_metadata(&target)?.is_none() {
+            fs::rename(entry.path, target)?;
         }
     }
     at::remove(&directory, COMPLETE, at::Kind::Directory)

@@ -25,9 +25,11 @@ impl Core {
     }
 
     /// The cgroup of the Pod's gVisor sandbox, if it has one. The directory decides, because the handler may have been
-    /// removed since the Pod started.
+    /// removed since the Pod started. If the directory cannot be inspected, the handler decides.
     pub(super) fn gvisor_cgroup(&self, pod: &SandboxState) -> Option<String> {
-        let has_sandbox = !pod.config.runtime_handler.is_empty() && self.gvisor_bundle(&pod.id).exists();
+        let by_handler = |_| matches!(self.handler(&pod.config), Ok(Some(handler)) if handler.is_gvisor);
+        let has_sandbox = !pod.config.runtime_handler.is_empty()
+            && util::fs::exists(self.gvisor_bundle(&pod.id)).unwrap_or_else(by_handler);
         has_sandbox.then(|| self.cgroup_of(pod, &pod.id, &ContainerConfig::default()))
     }
 

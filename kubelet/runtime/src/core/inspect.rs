@@ -67,7 +67,7 @@ impl Core {
     pub fn sandbox_details(&self, id: &str) -> cri::Result<SandboxDetails> {
         let sandbox = self.sandbox(id)?;
         let config = self.sandbox_config(&sandbox);
-        let pid = self.shim_pid(id);
+        let pid = self.shim_pid(id).ok().flatten();
         let cgroup = match config.cgroup_parent.as_str() {
             "" => format!("/{}/{id}", self.config.cgroup_root),
             parent => parent.to_owned(),

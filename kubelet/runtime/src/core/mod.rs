@@ -48,6 +48,7 @@ use crate::network::ipam::Ipam;
 use crate::oci::Handler;
 use crate::shim::protocol::Exit;
 use crate::state::{ContainerRecord, SandboxState};
+use crate::transient::retry;
 
 /// Events that a slow reader may be behind.
 const EVENTS: usize = 4096;
@@ -140,16 +141,16 @@ impl Core {
         let failed = |error: io::Error| cri::Error::Failed { operation: "open runtime", message: error.to_string() };
         crate::set_default_umask();
         for directory in ["sandboxes", "containers"] {
-            files::private_directory(&config.root.join(directory)).map_err(failed)?;
+            retry(|| files::private_directory(&config.root.join(directory))).map_err(failed)?;
         }
-        files::private_directory(&config.socket_directory()).map_err(failed)?;
-        let lock = File::options().create(true).truncate(false).write(true).open(config.root.join("lock"));
+        retry(|| files::private_directory(&config.socket_directory())).map_err(failed)?;
+        let lock = retry(|| File::options().create(true).truncate(false).write(true).open(config.root.join("lock")));
         let lock = take(lock.map_err(failed)?).await.ok_or_else(|| {
             failed(io::Error::other(format!("{} is in use by another process", config.root.display())))
         })?;
-        let layout = Layout::detect().map_err(failed)?;
+        let layout = retry(Layout::detect).map_err(failed)?;
         if !config.transient {
-            prepare_cgroups(&layout, &config).map_err(failed)?;
+            retry(|| prepare_cgroups(&layout, &config)).map_err(failed)?;
         }
         let images = match images {
             Some(images) => images,
@@ -158,10 +159,11 @@ impl Core {
                 Arc::new(images.with_registries(config.registries.clone()))
             }
         };
-        let handlers = config.handlers.iter().map(|(name, program)| Handler::ask(name, program, config.patience));
+        let handlers =
+            config.handlers.iter().map(|(name, program)| retry(|| Handler::ask(name, program, config.patience)));
         let mut handlers: Vec<_> = handlers.collect::<io::Result<_>>().map_err(failed)?;
         handlers.extend(crate::oci::detect(&config));
-        crate::network::cni::switch::apply(&config).map_err(failed)?;
+        retry(|| crate::network::cni::switch::apply(&config)).map_err(failed)?;
         if let Ok(Some(list)) = crate::network::cni::network(&config)
             && !config.requires_cni
             && !list.calls_built_in
@@ -171,8 +173,8 @@ impl Core {
                 "using CNI plugins for new Pods: found a configuration in --cni-conf-dir"
             );
         }
-        let mut ipam = Ipam::load(&config.root.join(crate::network::ipam::FILE));
-        crate::network::reservation::restore(&mut ipam, &config.root);
+        let mut ipam = retry(|| Ipam::load(&config.root.join(crate::network::ipam::FILE))).map_err(failed)?;
+        retry(|| crate::network::reservation::restore(&mut ipam, &config.root)).map_err(failed)?;
         let markers = layout.marker_directories(&format!("{}/shims", config.cgroup_root));
         // Shims that end with this process may stay in its cgroup, which saves an RCU grace period.
         let markers = markers.into_iter().filter(|_| !config.transient);
@@ -192,7 +194,12 @@ impl Core {
             events: broadcast::Sender::new(EVENTS),
             _lock: lock,
         });
-        core.recover().await?;
+        if let Err(error) = core.recover().await {
+            // A shim accepts only a few connections, and a later core would take a refusal for its death.
+            let shims: Vec<_> = core.sandboxes.lock().values().filter_map(|it| it.shim.lock().take()).collect();
+            shims.iter().for_each(|shim| shim.close());
+            return Err(error);
+        }
         Ok(core)
     }
 
@@ -316,7 +323,7 @@ impl Container {
 /// The cluster's own groups: where shims are, apart from this process's service.
 fn prepare_cgroups(layout: &Layout, config: &Config) -> io::Result<()> {
     for directory in layout.marker_directories(&format!("{}/shims", config.cgroup_root)) {
-        std::fs::create_dir_all(&directory).map_err(|error| {
+        util::fs::create_dir_all(&directory).map_err(|error| {
             io::Error::new(error.kind(), format!("make control group {}: {error}", directory.display()))
         })?;
     }

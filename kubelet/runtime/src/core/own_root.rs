@@ -50,14 +50,15 @@ impl Core {
     pub(super) fn prepare_mount_points(&self, record: &ContainerRecord, specification: &Value) -> io::Result<()> {
         let Some(root) = &record.config.extras.root else { return Ok(()) };
         let point = |mount: Mount<'_>| {
-            let is_file = mount.kind == Some("bind") && !Path::new(mount.source?).is_dir();
-            Some(MountPoint { path: mount.destination?.into(), is_directory: !is_file })
+            let is_directory = if mount.kind == Some("bind") { util::fs::is_dir(mount.source?) } else { Ok(true) };
+            let path = mount.destination?.into();
+            Some(is_directory.map(|is_directory| MountPoint { path, is_directory }))
         };
         let mounts = entries::read::<Specification<'_>>(specification).mounts.into_iter().filter_map(point);
         let has_files = record.config.extras.docker_files;
         let files = DOCKER_FILES.iter().filter(|_| has_files);
-        let points: Vec<_> =
-            mounts.chain(files.map(|path| MountPoint { path: path.into(), is_directory: false })).collect();
+        let files = files.map(|path| Ok(MountPoint { path: path.into(), is_directory: false }));
+        let points = mounts.chain(files).collect::<io::Result<Vec<_>>>()?;
         let layer = self.mount_point_layer(record, root);
         if has_files {
             crate::files::remove(&layer)?;
@@ -65,7 +66,7 @@ impl Core {
         create_mount_points(&layer, &root.directory.join("upper"), &self.lower_directories(&record.layers), &points)?;
         let table = layer.join("etc/mtab");
         let is_mounted = points.iter().filter(|point| point.path == Path::new(MOUNT_TABLE)).count() > 1;
-        if has_files && !is_mounted && table.is_file() {
+        if has_files && !is_mounted && util::fs::is_file(&table)? {
             std::fs::remove_file(&table)?;
             std::os::unix::fs::symlink("/proc/mounts", table)?;
         }

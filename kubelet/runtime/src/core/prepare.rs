@@ -164,7 +164,7 @@ impl Core {
         let layers: Vec<_> = upper.chain(self.lower_directories(&record.layers)).collect();
         let user = extras.user.as_ref().unwrap_or(&image.user);
         let files = spec::LayerFiles { layers: &layers };
-        let (passwd, group) = (files.read("etc", "passwd"), files.read("etc", "group"));
+        let (passwd, group) = (files.try_read("etc", "passwd")?, files.try_read("etc", "group")?);
         if let Some((name, _)) = extras.secret_env.iter().find(|(name, value)| !spec::is_variable(name, value)) {
             return Err(io::Error::other(format!("invalid environment variable {name:?}: bad name, or a NUL byte")));
         }
@@ -177,7 +177,7 @@ impl Core {
         let identity = identity.and_then(|identity| spec::add_groups(identity, &extras.groups, &group));
         let mut identity = identity.map_err(io::Error::other)?;
         // As with runc, the IDs come from the image, and the home directory from the file that the process sees.
-        if let Some(mounted) = super::mounted_passwd::read(&record.config.mounts) {
+        if let Some(mounted) = super::mounted_passwd::read(&record.config.mounts)? {
             identity.home = spec::home_of(identity.uid, &mounted);
         }
         Ok(identity)

@@ -139,9 +139,9 @@ fn overrides(pid: i32, groups: &[String], options: ExecOptions) -> io::Result<Ex
     }
     if let Some(user) = &options.user {
         let root = File::open(format!("/proc/{pid}/root"))?;
-        let read = |path: &str| read_regular_file(&root, Path::new(path)).unwrap_or_default();
-        let group = read("etc/group");
-        let found = spec::resolve_user(&SecurityContext::default(), user, &read("etc/passwd"), &group);
+        let read = |path: &str| read_user_file(&root, Path::new(path));
+        let group = read("etc/group")?;
+        let found = spec::resolve_user(&SecurityContext::default(), user, &read("etc/passwd")?, &group);
         let found = found.and_then(|found| spec::add_groups(found, groups, &group)).map_err(io::Error::other)?;
         overrides.env.insert(0, format!("HOME={}", found.home.replace('\0', "")));
         overrides.user = Some(User { uid: found.uid, gid: found.gid, supplemental_groups: found.groups });
@@ -153,8 +153,16 @@ fn overrides(pid: i32, groups: &[String], options: ExecOptions) -> io::Result<Ex
     Ok(overrides)
 }
 
+/// A container's list of users or groups. It is empty if the container has none that can be used.
+pub(super) fn read_user_file(root: &File, path: &Path) -> io::Result<String> {
+    match read_regular_file(root, path) {
+        Err(error) if !crate::transient::is_transient(&error) => Ok(String::new()),
+        result => result,
+    }
+}
+
 /// The container controls the path, so its type is checked before it is opened: a pipe would block.
-pub(super) fn read_regular_file(root: &File, path: &Path) -> io::Result<String> {
+fn read_regular_file(root: &File, path: &Path) -> io::Result<String> {
     let found = File::from(open_in_root(root, path, libc::O_PATH, 0)?);
     let mut bytes = Vec::new();
     if found.metadata()?.is_file() {

@@ -162,7 +162,9 @@ impl Runtime for Core {
     }
 
     async fn sandbox_pid(&self, sandbox_id: &str) -> Result<i32> {
-        self.shim_pid(sandbox_id).ok_or_else(|| Error::NotFound(format!("process of pod sandbox {sandbox_id}")))
+        let failed = |error: std::io::Error| Error::Failed { operation: "find the shim", message: error.to_string() };
+        let pid = self.shim_pid(sandbox_id).map_err(failed)?;
+        pid.ok_or_else(|| Error::NotFound(format!("process of pod sandbox {sandbox_id}")))
     }
 
     async fn pull_image(&self, reference: &str, auth: Option<Auth>) -> Result<String> {

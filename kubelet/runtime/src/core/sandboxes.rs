@@ -18,6 +18,7 @@ use crate::shim::protocol::{Exit, Network, Request, SandboxSpec};
 use crate::shim::unix_nanos;
 use crate::state::{self, SandboxState};
 use crate::sysctl;
+use crate::transient::retry;
 
 const RUN: &str = "run pod sandbox";
 /// A container that has not ended so long after SIGKILL is stuck in the kernel.
@@ -66,7 +67,7 @@ impl Core {
     pub(super) async fn clean_half_made(self: &Arc<Self>, id: &str) {
         let Err(error) = self.clean_sandbox(id).await else { return };
         tracing::warn!(id, %error, "failed to remove a partly created sandbox");
-        if let Some(state) = state::load(&self.config.sandbox_directory(id)) {
+        if let Ok(Some(state)) = state::load(&self.config.sandbox_directory(id)) {
             self.sandboxes.lock().insert(id.to_owned(), Sandbox::new(state));
         }
     }
@@ -111,7 +112,7 @@ impl Core {
         if let Some(list) = plugins {
             let addresses = self.plug(&state, list).await?;
             // A Pod can ask Multus for another default network.
-            if state.network.as_ref().is_none_or(|own| !network::has_link(&own.host_link)) {
+            if !state.network.as_ref().map_or(Ok(false), |own| network::has_link(&own.host_link)).map_err(failed)? {
                 self.release(id);
                 (state.network, state.plugged_ips) = (None, addresses);
             }
@@ -143,7 +144,7 @@ impl Core {
         let Some(server) = server else { return Ok(()) };
         let (core, id) = (Arc::clone(self), state.id.clone());
         blocking(RUN, move || {
-            let shim = core.shim_pid(&id).ok_or_else(|| io::Error::other("the Pod's shim has exited"))?;
+            let shim = core.shim_pid(&id)?.ok_or_else(|| io::Error::other("the Pod's shim has exited"))?;
             network::docker_resolver::forward(shim, server)
         })
         .await
@@ -154,7 +155,7 @@ impl Core {
         let (core, state) = (Arc::clone(self), state.clone());
         blocking(RUN, move || {
             let id = &state.id;
-            let shim = core.shim_pid(id).ok_or_else(|| io::Error::other("the Pod's shim has exited"))?;
+            let shim = core.shim_pid(id)?.ok_or_else(|| io::Error::other("the Pod's shim has exited"))?;
             let pod_cidrs: Vec<String> = core.ipam.lock().cidrs().map(|cidr| cidr.to_string()).collect();
             cni::attach(&core.config, list, &state, shim, &pod_cidrs)
                 .map_err(|error| io::Error::other(format!("failed to setup network for sandbox {id:?}: {error}")))
@@ -191,7 +192,7 @@ impl Core {
             state::save(&directory, &state)?;
         }
         faults::here("sandbox recorded");
-        std::fs::create_dir_all(directory.join("shm"))?;
+        util::fs::create_dir_all(directory.join("shm"))?;
         files::public(&directory.join("hostname"), format!("{}\n", state.config.hostname).as_bytes())?;
         files::public(&directory.join("resolv.conf"), self.resolv_conf(&state.config)?.as_bytes())?;
         if made_cgroup {
@@ -283,7 +284,10 @@ impl Core {
         let record = &container.record;
         let directory = self.config.container_directory(&record.id);
         let gvisor = record.oci.as_ref().and_then(|_| self.gvisor_cgroup_of(&record.sandbox_id));
-        crate::cgroup::kill_all(&self.layout.directories(gvisor.as_ref().unwrap_or(&record.cgroup)));
+        let groups = self.layout.directories(gvisor.as_ref().unwrap_or(&record.cgroup));
+        if let Err(error) = retry(|| crate::cgroup::kill_all_checked(&groups)) {
+            tracing::error!(id = record.id, %error, "failed to kill a container whose shim is gone");
+        }
         // As containerd has it: with a dead shim a container that ran was killed; after the node's restart nobody
         // knows.
         let (code, signal, started_at) = match *container.phase.borrow() {
@@ -291,11 +295,18 @@ impl Core {
             _ => (255, 0, 0),
         };
         let unknown = Exit { code, signal, started_at, finished_at: unix_nanos(), ..Exit::default() };
-        let exit = state::load_exit(&directory).unwrap_or_else(|| {
-            // The next core comes to the same end by itself.
-            drop(state::save_exit(&directory, &unknown));
-            unknown
-        });
+        let exit = match retry(|| state::load_exit(&directory)) {
+            Ok(Some(exit)) => exit,
+            Ok(None) => {
+                // The next core comes to the same end by itself.
+                drop(state::save_exit(&directory, &unknown));
+                unknown
+            }
+            Err(error) => {
+                tracing::warn!(id = record.id, %error, "the exit code of a container is unknown");
+                unknown
+            }
+        };
         self.container_exited(&record.id, exit);
     }
 
@@ -406,7 +417,7 @@ impl Core {
         let (core, own) = (Arc::clone(self), id.to_owned());
         blocking("remove pod sandbox", move || {
             let directory = core.config.sandbox_directory(&own);
-            let state: Option<SandboxState> = state::load(&directory);
+            let state: Option<SandboxState> = state::load(&directory)?;
             core.kill_shim(&own)?;
             if let Some(cgroup) = state.as_ref().and_then(|state| core.gvisor_cgroup(state)) {
                 core.layout.remove(&cgroup)?;
@@ -424,14 +435,15 @@ impl Core {
     }
 
     /// The pid that the sandbox's shim has left.
-    pub(super) fn shim_pid(&self, id: &str) -> Option<i32> {
-        std::fs::read_to_string(self.config.socket_directory().join(format!("{id}.pid"))).ok()?.trim().parse().ok()
+    pub(super) fn shim_pid(&self, id: &str) -> io::Result<Option<i32>> {
+        let text = util::fs::read(self.config.socket_directory().join(format!("{id}.pid")))?;
+        Ok(text.and_then(|text| String::from_utf8_lossy(&text).trim().parse().ok()))
     }
 
     /// Ends a shim that does not answer, if it is there, by the pid it left.
     pub(super) fn kill_shim(&self, id: &str) -> io::Result<()> {
         let directory = self.config.socket_directory();
-        if let Some(pid) = self.shim_pid(id) {
+        if let Some(pid) = self.shim_pid(id)? {
             crate::syscall::process::kill_and_wait(pid, |command_line| command_line.contains(id))?;
         }
         files::remove(&directory.join(format!("{id}.pid")))?;

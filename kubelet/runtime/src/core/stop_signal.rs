@@ -51,7 +51,8 @@ impl Core {
         container: &Arc<Container>,
     ) -> cri::Result<Delivery> {
         let mut delivered = container.stop_signal_delivered.lock().await;
-        if *delivered || self.delivered_file(container).exists() {
+        let failed = |error: std::io::Error| cri::Error::Failed { operation: OPERATION, message: error.to_string() };
+        if *delivered || util::fs::exists(self.delivered_file(container)).map_err(failed)? {
             return Ok(Delivery::Delivered);
         }
         let Some(pid) = pid_of(container) else { return Ok(Delivery::Discarded) };

@@ -53,7 +53,7 @@ pub fn inside(directory: &Path, config: &ContainerConfig, has_users: bool) -> Co
 pub fn prepare(directory: &Path, config: &ContainerConfig, has_users: bool) -> io::Result<()> {
     for mount in &config.mounts {
         let source = Path::new(&mount.host_path);
-        if std::fs::metadata(source).is_err() {
+        if !util::fs::exists(source)? {
             make(source)?;
         }
     }
@@ -81,6 +81,6 @@ fn place(source: &Path, target: &Path) -> io::Result<()> {
 }
 
 fn make(path: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(path)
+    util::fs::create_dir_all(path)
         .map_err(|error| io::Error::new(error.kind(), format!("make mount source {}: {error}", path.display())))
 }

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{Store, is_digest, recipe};
+use crate::transient::is_transient;
 use crate::{files, syscall};
 
 const UNSYNCED: &str = "unsynced";
@@ -24,29 +25,45 @@ pub fn mark_unsynced(layer: &Path) -> io::Result<()> {
 }
 
 /// Whether the store at `root` has the whole layer. A layer that a power cut damaged is removed.
-pub fn is_intact(root: &Path, chain_id: &str) -> bool {
+pub fn is_intact(root: &Path, chain_id: &str) -> io::Result<bool> {
     let layer = root.join("layers").join(chain_id.trim_start_matches("sha256:"));
-    if !is_digest(chain_id) || !layer.join("size").exists() {
-        return false;
+    if !is_digest(chain_id) || !util::fs::exists(layer.join("size"))? {
+        return Ok(false);
     }
     let marker = layer.join(UNSYNCED);
-    let is_suspect = || fs::read(&marker).is_ok_and(|boot| boot_id().is_ok_and(|current| current != boot));
-    if !is_suspect() {
-        return true;
+    let is_suspect =
+        || -> io::Result<bool> { util::fs::read(&marker)?.map_or(Ok(false), |boot| Ok(boot_id()? != boot)) };
+    if !is_suspect()? {
+        return Ok(true);
     }
     // If removing fails, the next call checks the layer again.
-    if recipe::replay(&layer, &mut io::sink()).is_ok() {
-        drop(fs::remove_file(&marker));
-        return true;
+    match recipe::replay(&layer, &mut io::sink()) {
+        Ok(()) => {
+            drop(fs::remove_file(&marker));
+            return Ok(true);
+        }
+        Err(error) if is_transient(&error) => return Err(error),
+        Err(_) => {}
     }
     let trash = root.join("tmp").join(uuid::Uuid::new_v4().simple().to_string());
-    if is_suspect() && fs::rename(&layer, &trash).is_ok() {
+    if is_suspect()? && fs::rename(&layer, &trash).is_ok() {
         drop(files::remove(&trash));
     }
-    false
+    Ok(false)
 }
 
-/// The directories and regular files in `roots`, or `None` if there are many.
+/// The first of these layers that is not [intact](is_intact).
+pub fn first_missing<'a>(root: &Path, chain_ids: &'a [String]) -> io::Result<Option<&'a String>> {
+    for chain_id in chain_ids {
+        if !is_intact(root, chain_id)? {
+            return Ok(Some(chain_id));
+        }
+    }
+    Ok(None)
+}
+
+/// The directories and regular files in `roots`, or `None` if there are many or they cannot be listed.
+#[expect(clippy::disallowed_methods, reason = "stops early in a directory of any size")]
 fn few_files(roots: &[PathBuf]) -> Option<Vec<PathBuf>> {
     let (mut found, mut pending) = (roots.to_vec(), roots.to_vec());
     while let Some(directory) = pending.pop() {
@@ -82,9 +99,31 @@ pub fn sync_trees(roots: &[PathBuf]) -> io::Result<()> {
 impl Store {
     /// Forces layers to disk, unless they are there already. [`Store::add_image`] does this for its layers.
     pub fn sync_layers(&self, chain_ids: &[String]) -> io::Result<()> {
-        let layers = chain_ids.iter().filter(|chain_id| self.has_layer(chain_id)).map(|id| self.layer_path(id));
-        let layers: Vec<PathBuf> = layers.filter(|layer| layer.join(UNSYNCED).exists()).collect();
+        let mut layers = Vec::new();
+        for chain_id in chain_ids {
+            let layer = self.layer_path(chain_id);
+            if self.has_layer(chain_id)? && util::fs::exists(layer.join(UNSYNCED))? {
+                layers.push(layer);
+            }
+        }
         sync_trees(&layers)?;
         layers.iter().try_for_each(|layer| files::remove(&layer.join(UNSYNCED)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn a_layer_whose_marker_cannot_be_read_is_neither_intact_nor_removed() {
+        let (root, chain_id) = (tempfile::tempdir().unwrap(), super::super::digest_of(b"layer"));
+        let layer = Store::open(root.path(), Vec::new()).unwrap().layer_path(&chain_id);
+        util::fs::create_dir_all(layer.join(UNSYNCED)).unwrap();
+        fs::write(layer.join("size"), "0").unwrap();
+        assert!(is_intact(root.path(), &chain_id).is_err());
+        assert!(util::fs::exists(&layer).unwrap());
     }
 }

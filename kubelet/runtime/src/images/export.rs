@@ -51,14 +51,14 @@ impl Store {
     /// Whether [`Store::exportable`] would return `id` itself.
     pub fn is_exportable(&self, id: &str) -> io::Result<bool> {
         let (_, record) = self.find(id)?.ok_or_else(|| not_found(id))?;
-        Ok(record.layers.iter().all(|chain_id| self.summary(chain_id).is_ok()))
+        self.has_recipes(&record.layers)
     }
 
     pub(super) fn export(&self, id: &str, hold: &Hold) -> io::Result<Exported> {
         let (mut id, record) = self.find(id)?.ok_or_else(|| not_found(id))?;
         hold.add(&record.layers)?;
         let (mut config, mut chain) = (self.raw_config(&id)?, record.layers.clone());
-        if chain.iter().any(|chain_id| self.summary(chain_id).is_err()) {
+        if !self.has_recipes(&chain)? {
             let mut document = self.document(&id)?;
             chain.clear();
             document.rootfs.diff_ids.clear();
@@ -79,9 +79,9 @@ impl Store {
     /// A layer on `parents` that has a recipe and the files of `original`.
     fn exportable_layer(&self, original: &str, parents: &[String], hold: &Hold) -> io::Result<Layer> {
         let path = self.layer_path(original);
-        let summary = Summary::read(&path);
+        let summary = Summary::read(&path)?;
         let known = summary.clone().map(|summary| summary.diff_id);
-        if let Some(diff_id) = known.or_else(|| fs::read_to_string(path.join(REPACKED)).ok()) {
+        if let Some(diff_id) = known.or(util::fs::read_to_string(path.join(REPACKED))?) {
             let chain_id = chain_id(parents.last().map(String::as_str), &diff_id);
             if let Ok(layer) = hold.add(std::slice::from_ref(&chain_id)).and_then(|()| self.layer(&chain_id)) {
                 return Ok(layer);

@@ -75,7 +75,7 @@ struct Retained {
 }
 
 fn require(root: &Path, chain_ids: &[String]) -> io::Result<()> {
-    match chain_ids.iter().find(|chain_id| !durability::is_intact(root, chain_id)) {
+    match durability::first_missing(root, chain_ids)? {
         Some(gone) => Err(io::Error::new(io::ErrorKind::NotFound, format!("layer {gone} is not in the image store"))),
         None => Ok(()),
     }
@@ -83,10 +83,7 @@ fn require(root: &Path, chain_ids: &[String]) -> io::Result<()> {
 
 /// The paths in a directory, or none if it is missing.
 pub(super) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        other => other?.map(|entry| Ok(entry?.path())).collect(),
-    }
+    Ok(util::fs::list(directory)?.into_iter().map(|entry| entry.path).collect())
 }
 
 fn file_name(key: &str) -> String {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::layer::RESERVED_XATTRS;
 use crate::files;
-use crate::paths::find_in_layers;
+use crate::paths::try_find_in_layers;
 use crate::syscall::xattr;
 
 /// The file beside a layer's root that lists its pending directories, separated by zero bytes.
@@ -28,7 +28,10 @@ pub fn record(root: &Path, directories: &[PathBuf]) -> io::Result<()> {
 /// Completes the layers of an image, given lowest first. It is safe to repeat, also concurrently.
 pub fn inherit(roots: &[PathBuf]) -> io::Result<()> {
     let mut below = Vec::new();
-    for root in roots.iter().take_while(|root| root.exists()) {
+    for root in roots {
+        if !util::fs::exists(root)? {
+            break;
+        }
         let list = root.with_file_name(LIST);
         match fs::read(&list) {
             Ok(names) => {
@@ -46,9 +49,10 @@ pub fn inherit(roots: &[PathBuf]) -> io::Result<()> {
 }
 
 fn copy_attributes(below: &[PathBuf], root: &Path, path: &Path) -> io::Result<()> {
-    let directory = |layers: &[PathBuf]| find_in_layers(layers, path).filter(|file| file.metadata.is_dir());
-    let Some(lower) = directory(below) else { return Ok(()) };
-    let Some(own) = directory(&[root.to_owned()]) else { return Ok(()) };
+    let directory =
+        |layers: &[PathBuf]| try_find_in_layers(layers, path).map(|file| file.filter(|it| it.metadata.is_dir()));
+    let Some(lower) = directory(below)? else { return Ok(()) };
+    let Some(own) = directory(&[root.to_owned()])? else { return Ok(()) };
     let is_inherited = |name: &[u8]| !RESERVED_XATTRS.iter().any(|prefix| name.starts_with(prefix.as_bytes()));
     lchown(&own.path, Some(lower.metadata.uid()), Some(lower.metadata.gid()))
         .and_then(|()| xattr::copy(&lower.path, &own.path, is_inherited))

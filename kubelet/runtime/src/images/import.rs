@@ -25,7 +25,7 @@ impl Store {
         let hold = self.hold()?;
         hold.reserve(&parsed.diff_ids)?;
         // The chain id of a bottom layer is its diff id.
-        if !self.has_layer(diff_id) {
+        if !self.has_layer(diff_id)? {
             self.unpack(layer, diff_id, None, diff_id)?;
         }
         self.commit(config, Record { tags: vec![tag], layers: parsed.chain_ids(), loaded: true, ..Record::default() })

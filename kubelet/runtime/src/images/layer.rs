@@ -211,8 +211,14 @@ impl Layer {
     /// Opens a directory. Missing parts of its path are created and recorded as implicit.
     fn open_parents(&mut self, path: &Path) -> io::Result<OwnedFd> {
         let open = |root: &File, path: &Path| at::open_in_root(root, path, libc::O_PATH | libc::O_DIRECTORY, 0);
-        let is_missing = |path: &&Path| !path.as_os_str().is_empty() && open(&self.root, path).is_err();
-        let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
+        let mut missing = Vec::new();
+        for ancestor in path.ancestors().take_while(|path| !path.as_os_str().is_empty()) {
+            match open(&self.root, ancestor) {
+                Ok(_) => break,
+                Err(error) if crate::transient::is_transient(&error) => return Err(error),
+                Err(_) => missing.push(ancestor),
+            }
+        }
         let directory = at::make_directories(&self.root, path, 0o755)?;
         for created in missing {
             // The umask must not change the mode.

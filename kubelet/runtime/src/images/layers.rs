@@ -29,9 +29,9 @@ impl Store {
         chain_ids.iter().map(|chain_id| self.layer_path(chain_id).join("fs")).collect()
     }
 
-    /// Whether all of these layers are in the store now. Only a [`Hold`] keeps them there.
+    /// Whether all of these layers are known to be in the store now. Only a [`Hold`] keeps them there.
     pub fn has_layers(&self, chain_ids: &[String]) -> bool {
-        chain_ids.iter().all(|chain_id| self.has_layer(chain_id))
+        matches!(self.missing_layer(chain_ids), Ok(None))
     }
 
     /// # Errors
@@ -47,8 +47,14 @@ impl Store {
     }
 
     pub(super) fn summary(&self, chain_id: &str) -> io::Result<Summary> {
-        let summary = self.has_layer(chain_id).then(|| Summary::read(&self.layer_path(chain_id))).flatten();
+        let summary = if self.has_layer(chain_id)? { Summary::read(&self.layer_path(chain_id))? } else { None };
         summary.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("layer {chain_id} cannot be exported")))
+    }
+
+    /// Whether all of these layers are in the store with their recipes.
+    pub(super) fn has_recipes(&self, chain_ids: &[String]) -> io::Result<bool> {
+        let all = chain_ids.iter().try_for_each(|chain_id| self.summary(chain_id).map(drop));
+        Ok(util::fs::optional(all)?.is_some())
     }
 
     /// Writes the layer's uncompressed tar stream, whose digest is its diff ID.
@@ -131,7 +137,8 @@ impl Store {
 
     /// Adds the layer `chain_id` from a stored layer with the same content but other parents, if there is one.
     pub(super) fn copy_layer(&self, chain_id: &str, diff_id: &str) -> io::Result<bool> {
-        let has_content = |layer: &PathBuf| Summary::read(layer).is_some_and(|summary| summary.diff_id == diff_id);
+        // A layer that cannot be read only costs a download.
+        let has_content = |layer: &PathBuf| matches!(Summary::read(layer), Ok(Some(found)) if found.diff_id == diff_id);
         let Some(original) = holds::entries(&self.root.join("layers"))?.into_iter().find(has_content) else {
             return Ok(false);
         };
@@ -148,7 +155,7 @@ impl Store {
         let chain = [parents, std::slice::from_ref(&chain_id)].concat();
         hold.reserve(&chain)?;
         durability::mark_unsynced(&staged.path)?;
-        if self.has_layer(&chain_id) && self.summary(&chain_id).is_err() {
+        if self.has_layer(&chain_id)? && !self.has_recipes(std::slice::from_ref(&chain_id))? {
             // The existing layer takes over the recipe, and has no marker that would have it checked.
             crate::syscall::fs::sync_filesystem(&File::open(&self.root)?)?;
         }
@@ -160,7 +167,7 @@ impl Store {
     /// Moves a staged layer to its name. If the store has the layer already, it only takes the recipe if it lacks one.
     pub(super) fn install(&self, staged: &Scratch, chain_id: &str) -> io::Result<()> {
         let target = self.layer_path(chain_id);
-        if !self.has_layer(chain_id) {
+        if !self.has_layer(chain_id)? {
             let _lock = super::index::lock(&self.root)?;
             // A removal from a full disk may have been interrupted.
             if !target.join("size").try_exists()? {
@@ -168,11 +175,11 @@ impl Store {
             }
             match fs::rename(&staged.path, &target) {
                 // Another process was faster with the same layer.
-                Err(_) if self.has_layer(chain_id) => {}
+                Err(_) if self.has_layer(chain_id)? => {}
                 other => return other,
             }
         }
-        if Summary::read(&target).is_some() { Ok(()) } else { recipe::transfer(&staged.path, &target) }
+        if Summary::read(&target)?.is_some() { Ok(()) } else { recipe::transfer(&staged.path, &target) }
     }
 }
 

@@ -62,6 +62,7 @@ pub use pause::PAUSE_IMAGE;
 pub use push::{PushEvent, PushState, Pushed, registry_host};
 pub use sharing::{LayerProgress, LayerState};
 
+use crate::transient::retry;
 use crate::{cri, files, syscall};
 
 /// Reads a name that somebody wrote, for the fuzz targets.
@@ -99,7 +100,7 @@ impl Store {
     /// `root` is DIR/runtime; made if missing.
     pub fn open(root: &Path, mirrors: Vec<Mirror>) -> io::Result<Store> {
         for directory in ["", "content/sha256", "layers", "tmp"] {
-            files::private_directory(&root.join(directory))?;
+            retry(|| files::private_directory(&root.join(directory)))?;
         }
         let store = Store {
             root: root.to_owned(),
@@ -109,7 +110,7 @@ impl Store {
             pulls: sharing::Pulls::default(),
             usages: Mutex::default(),
         };
-        store.clear_scratch()?;
+        retry(|| store.clear_scratch())?;
         store.index.reserve();
         Ok(store)
     }
@@ -147,12 +148,17 @@ impl Store {
         }
         let empty = self.root.join("empty");
         // If this fails, mounting reports the missing directory.
-        drop(fs::create_dir_all(&empty).and_then(|()| set_open_mode(&empty)));
+        drop(util::fs::create_dir_all(&empty).and_then(|()| set_open_mode(&empty)));
         vec![empty]
     }
 
-    fn has_layer(&self, chain_id: &str) -> bool {
+    fn has_layer(&self, chain_id: &str) -> io::Result<bool> {
         durability::is_intact(&self.root, chain_id)
+    }
+
+    /// The first of these layers that the store lacks.
+    fn missing_layer<'a>(&self, chain_ids: &'a [String]) -> io::Result<Option<&'a String>> {
+        durability::first_missing(&self.root, chain_ids)
     }
 
     /// Unpacks a layer under its chain id, unless it is there. `blob` and `diff_id` are what its digests must be.
@@ -206,7 +212,7 @@ impl Store {
         let id = digest_of(config);
         let size = layers.iter().map(|chain_id| self.layer_size(chain_id)).sum::<u64>() + config.len() as u64;
         self.index.change(|images| {
-            if let Some(gone) = layers.iter().find(|chain_id| !self.has_layer(chain_id)) {
+            if let Some(gone) = self.missing_layer(&layers)? {
                 let text = format!("layer {gone} was removed while the image was being imported; try again");
                 return Err(io::Error::new(io::ErrorKind::NotFound, text));
             }

@@ -123,6 +123,7 @@ impl<W: Write> Packer<'_, W> {
         write_header(&mut self.out, new_header(EntryType::Regular, 0, 0), name.as_os_str().as_bytes(), &[], &[])
     }
 
+    #[expect(clippy::disallowed_methods, reason = "keeps only the names of any number of entries")]
     fn add_directory(&mut self, handle: File, metadata: &Metadata, name: &Path) -> io::Result<Directory> {
         let entries = fs::read_dir(path_of(&handle))?.map(|entry| Ok(entry?.file_name()));
         let mut remaining = entries.collect::<io::Result<Vec<_>>>()?;

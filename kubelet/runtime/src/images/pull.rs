@@ -182,7 +182,7 @@ fn pulled_tag(reference: &Reference) -> Option<String> {
 /// Only images of the same repository count. Otherwise any registry could claim the digest of a private image.
 fn reuse(store: &Store, reference: &Reference, digest: &str) -> io::Result<Option<String>> {
     let Some((id, record)) = store.find(&format!("{}@{digest}", reference.name()))? else { return Ok(None) };
-    if store.config(&id).is_err() || !record.layers.iter().all(|chain_id| store.has_layer(chain_id)) {
+    if store.config(&id).is_err() || store.missing_layer(&record.layers)?.is_some() {
         return Ok(None);
     }
     let Some(tag) = pulled_tag(reference).filter(|tag| !record.tags.contains(tag)) else { return Ok(Some(id)) };
@@ -221,7 +221,8 @@ async fn fetch(
     let (mut missing, mut states) = (Vec::new(), Vec::new());
     let layers = chain_ids.iter().zip(&config.diff_ids).zip(&image.layers);
     for (position, ((chain_id, diff_id), layer)) in layers.enumerate() {
-        let exists = store.has_layer(chain_id) && (!source.is_restricted || store.is_public_layer(chain_id));
+        let is_stored = store.has_layer(chain_id).map_err(|error| Error::Node(error.to_string()))?;
+        let exists = is_stored && (!source.is_restricted || store.is_public_layer(chain_id));
         let state = if exists { LayerState::Exists } else { LayerState::Waiting };
         if state == LayerState::Waiting {
             missing.push(Job { position, layer: layer.clone(), chain_id: chain_id.clone(), diff_id: diff_id.clone() });
@@ -308,7 +309,7 @@ async fn take_from_store(store: &Arc<Store>, job: &Job) -> Result<bool, Error> {
     blocking(move || {
         // The original may be damaged, or be removed meanwhile.
         let report = |error: &io::Error| tracing::debug!(%error, diff_id, "copying a stored layer failed");
-        Ok(store.has_layer(&chain_id) || store.copy_layer(&chain_id, &diff_id).inspect_err(report).unwrap_or(false))
+        Ok(store.has_layer(&chain_id)? || store.copy_layer(&chain_id, &diff_id).inspect_err(report).unwrap_or(false))
     })
     .await
 }

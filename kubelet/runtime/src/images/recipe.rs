@@ -24,6 +24,7 @@ use tar_stream::Extent;
 
 use super::bounds::Room;
 use crate::syscall::fs::open_in_root;
+use crate::transient::is_transient;
 
 const RECIPE: &str = "recipe";
 const SUMMARY: &str = "tar";
@@ -43,10 +44,11 @@ pub struct Summary {
 
 impl Summary {
     /// `None` if the layer has no recipe.
-    pub fn read(layer: &Path) -> Option<Summary> {
-        let text = fs::read_to_string(layer.join(SUMMARY)).ok()?;
-        let (diff_id, length) = text.split_once(' ')?;
-        Some(Summary { diff_id: diff_id.to_owned(), length: length.parse().ok()? })
+    pub fn read(layer: &Path) -> io::Result<Option<Summary>> {
+        Ok(util::fs::read(layer.join(SUMMARY))?.and_then(|bytes| {
+            let (diff_id, length) = str::from_utf8(&bytes).ok()?.split_once(' ')?;
+            Some(Summary { diff_id: diff_id.to_owned(), length: length.parse().ok()? })
+        }))
     }
 }
 
@@ -124,7 +126,7 @@ impl Recorder {
     pub fn set_aside(&self, parent: &OwnedFd, name: &CStr) -> io::Result<()> {
         let mut recording = self.0.borrow_mut();
         let directory = recording.layer.join(REPLACED);
-        fs::create_dir_all(&directory)?;
+        util::fs::create_dir_all(&directory)?;
         recording.replaced += 1;
         let target = directory.join(recording.replaced.to_string());
         Ok(nix::fcntl::renameat(parent, name, nix::fcntl::AT_FDCWD, &target)?)
@@ -157,6 +159,7 @@ impl<R: Read> Read for Recorded<R> {
 }
 
 /// Lists each regular file under the inode number that it was unpacked with. Later that number is only a key.
+#[expect(clippy::disallowed_methods, reason = "a directory may have any number of entries")]
 fn write_locations(layer: &Path) -> io::Result<()> {
     let mut out = BufWriter::new(File::create(layer.join(LOCATIONS))?);
     let mut pending = vec![PathBuf::from("fs"), PathBuf::from(REPLACED)];
@@ -202,7 +205,7 @@ pub fn transfer(from: &Path, to: &Path) -> io::Result<()> {
 /// # Errors
 /// The layer has no recipe, or what was written does not have the layer's digest.
 pub fn replay(layer: &Path, out: &mut dyn Write) -> io::Result<()> {
-    let summary = Summary::read(layer).ok_or_else(|| damaged("its tar headers were not recorded"))?;
+    let summary = Summary::read(layer)?.ok_or_else(|| damaged("its tar headers were not recorded"))?;
     let mut records = BufReader::new(zstd::Decoder::new(File::open(layer.join(RECIPE))?)?);
     let locations = read_locations(layer)?;
     let root = File::open(if locations.is_some() { layer.to_owned() } else { layer.join("fs") })?;
@@ -219,7 +222,10 @@ pub fn replay(layer: &Path, out: &mut dyn Write) -> io::Result<()> {
         let path = read_path(&mut records)?;
         let path = locations.as_ref().and_then(|locations| locations.get(&inode)).unwrap_or(&path);
         let file = open_in_root(&root, path, libc::O_RDONLY | libc::O_NOFOLLOW, 0);
-        let mut file = File::from(file.map_err(|error| damaged(&format!("open {}: {error}", path.display())))?);
+        let mut file = match file {
+            Err(error) if !is_transient(&error) => return Err(damaged(&format!("open {}: {error}", path.display()))),
+            file => File::from(file?),
+        };
         file.seek(SeekFrom::Start(offset))?;
         io::copy(&mut file.take(length), &mut out)?;
     }

@@ -38,7 +38,8 @@ impl Store {
             // Checked again under the lock, because the image may have been tagged meanwhile.
             if self.remove_unless(id, |record| Ok(!is_wanted(record) || is_used()?))? {
                 removed.push(id.clone());
-                bytes += sizes.iter().filter(|(layer, _)| !self.has_layer(layer)).map(|(_, size)| size).sum::<u64>();
+                let gone = sizes.iter().filter(|(layer, _)| matches!(self.has_layer(layer), Ok(false)));
+                bytes += gone.map(|(_, size)| size).sum::<u64>();
             }
         }
         Ok((removed, bytes))

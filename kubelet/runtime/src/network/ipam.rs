@@ -152,9 +152,9 @@ impl Ipam {
         }
     }
 
-    /// A file that cannot be read is as none: sandboxes say which addresses are in use.
-    pub fn load(path: &Path) -> Ipam {
-        std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    /// A damaged file counts as none: sandboxes say which addresses are in use.
+    pub fn load(path: &Path) -> std::io::Result<Ipam> {
+        Ok(files::read_json(path)?.unwrap_or_default())
     }
 
     /// A sandbox that is there has this address, whatever the file said.

@@ -125,20 +125,20 @@ pub fn connect(network: Option<&Network>, host: &Socket, host_namespace: &fs::Fi
 }
 
 /// Whether the node has a link of this name.
-pub fn has_link(name: &str) -> bool {
-    Socket::open().is_ok_and(|socket| socket.index(name).is_ok())
+pub fn has_link(name: &str) -> io::Result<bool> {
+    Ok(Socket::open()?.link(name)?.is_some())
 }
 
 /// Gone already is fine.
 pub fn delete_link(name: &str) -> io::Result<()> {
     let socket = Socket::open()?;
-    if socket.index(name).is_err() {
+    if socket.link(name)?.is_none() {
         return Ok(());
     }
     let mut batch = Batch::default();
     batch.delete_link(name);
     match socket.apply(&batch) {
-        Err(error) if socket.index(name).is_ok() => Err(error),
+        Err(error) if !matches!(socket.link(name), Ok(None)) => Err(error),
         _ => Ok(()),
     }
 }

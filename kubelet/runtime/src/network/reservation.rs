@@ -17,11 +17,11 @@ const FILE: &str = "ipam-reserved.json";
 const BATCH: usize = 32;
 
 /// Moves the addresses that the last process may have used to the end of the queue. `root` is the runtime's directory.
-pub fn restore(ipam: &mut Ipam, root: &Path) {
-    let stored = std::fs::read(root.join(FILE)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    let addresses: Vec<IpAddr> = stored.unwrap_or_default();
+pub fn restore(ipam: &mut Ipam, root: &Path) -> io::Result<()> {
+    let addresses: Vec<IpAddr> = files::read_json(&root.join(FILE))?.unwrap_or_default();
     // Those that were least likely to be used come last in the file. In a small range, they are used first.
     addresses.into_iter().rev().for_each(|address| ipam.use_last(address));
+    Ok(())
 }
 
 /// Returns when the file names an address that was just allocated. On a full disk the Pod starts without that.
@@ -51,7 +51,7 @@ mod tests {
         let boot = || -> Vec<IpAddr> {
             let mut ipam = Ipam::default();
             ipam.cidr = Some("10.244.3.0/24".parse().unwrap());
-            restore(&mut ipam, root.path());
+            restore(&mut ipam, root.path()).unwrap();
             let start = |pod: usize| {
                 let (address, _) = ipam.allocate(&pod.to_string()).unwrap();
                 record(&mut ipam, address, root.path()).unwrap();
@@ -75,8 +75,8 @@ mod tests {
             first.release(&pod.to_string());
             used.push(address);
         }
-        let mut second = Ipam::load(&root.path().join(ipam::FILE));
-        restore(&mut second, root.path());
+        let mut second = Ipam::load(&root.path().join(ipam::FILE)).unwrap();
+        restore(&mut second, root.path()).unwrap();
         second.retain(|_| false);
         assert!((0..100).all(|pod| !used.contains(&second.allocate(&pod.to_string()).unwrap().0)));
     }

@@ -53,6 +53,7 @@ struct TreeCopy<'a> {
 }
 
 impl TreeCopy<'_> {
+    #[expect(clippy::disallowed_methods, reason = "a directory may have any number of entries")]
     fn entries(&mut self, directory: &Path) -> io::Result<()> {
         let (from, to) = (open_directory(self.source, directory)?, open_directory(self.target, directory)?);
         for entry in fs::read_dir(path_of(&from))? {

@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use crate::files;
-use crate::paths::{find_in_layers, resolve};
+use crate::paths::{find_in_layers, resolve, try_find_in_layers};
 
 /// A path in a container that something is mounted on.
 pub struct MountPoint {
@@ -38,8 +38,11 @@ pub fn create_mount_points(layer: &Path, upper: &Path, lower: &[PathBuf], points
             continue;
         }
         outer = Some(path);
-        let is_blocked = |parent: &Path| visible(&all, parent).is_some_and(|found| !found.is_dir());
-        if visible(&all, path).is_some() || path.ancestors().skip(1).any(is_blocked) {
+        let mut is_blocked = visible(&all, path)?.is_some();
+        for parent in path.ancestors().skip(1) {
+            is_blocked = is_blocked || visible(&all, parent)?.is_some_and(|found| !found.is_dir());
+        }
+        if is_blocked {
             continue;
         }
         create(&layer.join(path), *is_directory)
@@ -48,7 +51,7 @@ pub fn create_mount_points(layer: &Path, upper: &Path, lower: &[PathBuf], points
     }
     // An overlay shows the attributes of the topmost directory.
     for parent in parents {
-        if let Some(original) = visible(lower, parent).filter(fs::Metadata::is_dir) {
+        if let Some(original) = visible(lower, parent)?.filter(fs::Metadata::is_dir) {
             let copy = layer.join(parent);
             lchown(&copy, Some(original.uid()), Some(original.gid()))?;
             fs::set_permissions(&copy, original.permissions())?;
@@ -78,15 +81,15 @@ impl Links<'_> {
 }
 
 /// What the layers show at a path, unless it is deleted.
-fn visible(layers: &[PathBuf], path: &Path) -> Option<fs::Metadata> {
+fn visible(layers: &[PathBuf], path: &Path) -> io::Result<Option<fs::Metadata>> {
     let is_whiteout = |found: &fs::Metadata| found.mode() & libc::S_IFMT == libc::S_IFCHR && found.rdev() == 0;
-    find_in_layers(layers, path).map(|file| file.metadata).filter(|found| !is_whiteout(found))
+    Ok(try_find_in_layers(layers, path)?.map(|file| file.metadata).filter(|found| !is_whiteout(found)))
 }
 
 fn create(path: &Path, is_directory: bool) -> io::Result<()> {
     if is_directory {
-        return fs::create_dir_all(path);
+        return util::fs::create_dir_all(path);
     }
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    path.parent().map_or(Ok(()), util::fs::create_dir_all)?;
     File::create(path).map(drop)
 }

@@ -45,7 +45,7 @@ pub fn populate(spec: &Spec, rootfs: &Path, bind_devices: bool) -> Result<(), St
     }
     let dev =
         rootfs.join(mount_points::resolve(rootfs, "/dev".as_ref()).map_err(|error| format!("find /dev: {error}"))?);
-    let core = Path::new("/proc/kcore").exists().then_some(("core", "/proc/kcore"));
+    let core = util::fs::exists("/proc/kcore").map_err(|error| error.to_string())?.then_some(("core", "/proc/kcore"));
     for (name, target) in LINKS.into_iter().chain(core) {
         match std::os::unix::fs::symlink(target, dev.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}

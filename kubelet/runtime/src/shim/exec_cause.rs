@@ -50,7 +50,7 @@ pub fn of_command(name: &str, search: &str) -> Option<String> {
         _ if name.contains('/') => vec![name.into()],
         _ => search.split(':').map(|directory| Path::new(directory).join(name)).collect(),
     };
-    if let Some(found) = candidates.iter().find(|path| path.exists()) {
+    if let Some(found) = candidates.iter().find(|path| fs::metadata(path).is_ok()) {
         return of(found);
     }
     // What the volume covers cannot be seen from here, so the name may just as well be wrong.
@@ -138,7 +138,7 @@ fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
 }
 
 fn is_missing(path: &[u8]) -> bool {
-    !Path::new(std::ffi::OsStr::from_bytes(path)).exists()
+    matches!(util::fs::exists(std::ffi::OsStr::from_bytes(path)), Ok(false))
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// own network.
 pub fn hide_node_sysctls() -> Result<(), String> {
     const CORE: &str = "/proc/sys/net/core";
-    if !Path::new(CORE).join("rmem_default").exists() {
+    if !util::fs::exists(Path::new(CORE).join("rmem_default")).map_err(|error| error.to_string())? {
         return Ok(());
     }
     crate::syscall::mount::make_private("/proc".as_ref(), true)

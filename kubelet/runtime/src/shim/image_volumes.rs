@@ -28,7 +28,7 @@ fn one(tree: &ImageTree, users: Option<&OwnedFd>) -> Result<(), String> {
         return mount::layers(&lower, &shown).map_err(|error| error.to_string());
     }
     let whole = tree.directory.join("whole");
-    fs::create_dir_all(&whole).map_err(|error| format!("make its directory: {error}"))?;
+    util::fs::create_dir_all(&whole).map_err(|error| format!("make its directory: {error}"))?;
     mount::layers(&lower, &whole).map_err(|error| error.to_string())?;
     let part = inside(&whole, &tree.sub_path).map_err(|error| format!("find {:?} in it: {error}", tree.sub_path))?;
     if !fs::metadata(format!("/proc/self/fd/{}", part.as_raw_fd())).is_ok_and(|found| found.is_dir()) {

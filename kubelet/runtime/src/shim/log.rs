@@ -104,7 +104,7 @@ pub struct LogFile {
 impl LogFile {
     pub fn open(path: PathBuf) -> io::Result<LogFile> {
         if let Some(parent) = path.parent() {
-            std::fs::create_dir_all(parent)?;
+            util::fs::create_dir_all(parent)?;
         }
         let file = Self::append(&path)?;
         Ok(LogFile { path, file, rotation: None })
@@ -112,7 +112,7 @@ impl LogFile {
 
     /// Bounds the log's size, unless it is not a regular file.
     pub fn with_rotation(self, rotation: Option<LogRotation>) -> LogFile {
-        LogFile { rotation: rotation.filter(|_| self.path.is_file()), ..self }
+        LogFile { rotation: rotation.filter(|_| util::fs::is_file(&self.path).unwrap_or(true)), ..self }
     }
 
     fn append(path: &PathBuf) -> io::Result<File> {

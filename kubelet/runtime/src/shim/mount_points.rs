@@ -42,11 +42,11 @@ fn source_path(mounts: &[&Mount], path: &Path) -> Option<PathBuf> {
 }
 
 fn create_link_target(rootfs: &Path, source: &Path, target: &Path) -> io::Result<()> {
-    if rootfs.join(target).exists() {
+    if util::fs::exists(rootfs.join(target))? {
         return Ok(());
     }
     let root = File::open(rootfs)?;
-    if source.is_dir() {
+    if util::fs::is_dir(source)? {
         return make_directories(&root, target, 0o755).map(drop);
     }
     make_directories(&root, target.parent().unwrap_or(Path::new("")), 0o755)?;

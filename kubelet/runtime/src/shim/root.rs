@@ -108,7 +108,7 @@ fn translated(start: &StartSpec, rootfs: &Path, ids: &UserNamespace, users: &Own
     if let Some(directory) = &start.writable {
         // The caller's layer is ID-mapped too, so the owners on disk are those that the container sees.
         let mapped = start.bundle.join("writable");
-        fs::create_dir_all(&mapped).map_err(|error| format!("create {}: {error}", mapped.display()))?;
+        util::fs::create_dir_all(&mapped).map_err(|error| format!("create {}: {error}", mapped.display()))?;
         users::attach(directory, &mapped, users)?;
         // An overlay creates its own files as the user that mounted it, who must be in the mapping.
         users::as_owner(ids.host_id, || detached::overlay_at(&lower, &mapped, start.durable_root, rootfs))?

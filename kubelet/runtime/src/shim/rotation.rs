@@ -22,8 +22,20 @@ pub fn rotate(path: &Path, max_files: u32) -> io::Result<()> {
     if max_files <= 1 {
         return crate::files::remove(path);
     }
-    let existing = (0..max_files - 1).take_while(|age| rotated_log(path, *age).exists()).count() as u32;
+    let existing = count_existing((0..max_files - 1).map(|age| rotated_log(path, age)))?;
     (0..existing).rev().try_for_each(|age| fs::rename(rotated_log(path, age), rotated_log(path, age + 1)))
+}
+
+/// How many of the files exist before the first that does not.
+fn count_existing(files: impl Iterator<Item = PathBuf>) -> io::Result<u32> {
+    let mut count = 0;
+    for file in files {
+        if !util::fs::exists(file)? {
+            break;
+        }
+        count += 1;
+    }
+    Ok(count)
 }
 
 /// The name that [`rotated_log`] has in a log that is compressed.
@@ -36,7 +48,7 @@ pub fn compressed_log(path: &Path, age: u32) -> PathBuf {
 /// Like [`rotate`], but replaces the current file with a compressed copy. The container's output waits meanwhile,
 /// because a process that forks containers can have no second thread.
 pub fn rotate_compressed(path: &Path, max_files: u32) -> io::Result<()> {
-    if max_files <= 1 || !path.exists() {
+    if max_files <= 1 || !util::fs::exists(path)? {
         return crate::files::remove(path);
     }
     // The oldest file goes first, which makes room on a full disk.
@@ -44,7 +56,7 @@ pub fn rotate_compressed(path: &Path, max_files: u32) -> io::Result<()> {
     let copy = compressed_log(path, 0).with_extension("tmp");
     compress(path, &copy).inspect_err(|_| drop(fs::remove_file(&copy)))?;
     let _lock = RotationLock::take(path, File::lock)?;
-    let existing = (1..max_files - 1).take_while(|age| compressed_log(path, *age).exists()).last().unwrap_or(0);
+    let existing = count_existing((1..max_files - 1).map(|age| compressed_log(path, age)))?;
     (1..=existing).rev().try_for_each(|age| fs::rename(compressed_log(path, age), compressed_log(path, age + 1)))?;
     fs::rename(copy, compressed_log(path, 1))?;
     fs::remove_file(path)

@@ -99,7 +99,7 @@ fn set_owner(id: u32) -> Result<()> {
 pub fn layers(layers: &[PathBuf], directory: &Path, users: &OwnedFd) -> Result<Vec<PathBuf>> {
     let one = |(number, layer): (usize, &PathBuf)| {
         let target = directory.join(number.to_string());
-        fs::create_dir_all(&target).map_err(|error| format!("make {}: {error}", target.display()))?;
+        util::fs::create_dir_all(&target).map_err(|error| format!("make {}: {error}", target.display()))?;
         attach(layer, &target, users).map(|()| target)
     };
     layers.iter().enumerate().map(one).collect()

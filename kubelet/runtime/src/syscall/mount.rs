@@ -189,7 +189,7 @@ pub fn shared_memory(target: &Path, bytes: Option<u64>) -> nix::Result<()> {
 /// Gives a namespace a name, as `ip netns` does: it lives until that is unmounted, whatever becomes of its processes.
 pub fn name_namespace(namespace: &Path, directory: &Path, name: &str) -> std::io::Result<()> {
     let none = None::<&str>;
-    std::fs::create_dir_all(directory)?;
+    util::fs::create_dir_all(directory)?;
     {
         // Whoever made a mount of the directory later would hide names that can then not be removed.
         let turn = std::fs::File::open(directory)?;
@@ -331,7 +331,7 @@ pub fn empty_root() -> nix::Result<()> {
 
 /// Takes away every mount of this namespace at or below `path`, innermost first.
 pub fn detach_below(path: &Path) -> std::io::Result<()> {
-    let Ok(path) = path.canonicalize() else { return Ok(()) };
+    let Some(path) = util::fs::optional(path.canonicalize())? else { return Ok(()) };
     let table = std::fs::read_to_string("/proc/self/mountinfo")?;
     let points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
     let below: Vec<PathBuf> = points.filter(|point| point.starts_with(&path)).collect();

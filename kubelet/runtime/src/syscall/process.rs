@@ -327,9 +327,16 @@ pub fn kill_tree(root: i32) {
 
 /// Kills the process if its command line is the one that is meant, and waits until it is gone. Gone already is fine.
 pub fn kill_and_wait(pid: i32, is_meant: impl Fn(&str) -> bool) -> std::io::Result<()> {
-    let Ok(fd) = pidfd(pid) else { return Ok(()) };
+    let fd = match pidfd(pid) {
+        // The last two are for a number that a thread has now.
+        Err(Errno::ESRCH | Errno::EINVAL | Errno::ENOENT) => return Ok(()),
+        other => other?,
+    };
     // Read after the descriptor is held: the number cannot become another process's in between.
-    let command_line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let command_line = match std::fs::read(format!("/proc/{pid}/cmdline")) {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)) => return Ok(()),
+        other => other?,
+    };
     if !is_meant(&String::from_utf8_lossy(&command_line)) {
         return Ok(());
     }

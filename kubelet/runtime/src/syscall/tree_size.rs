@@ -49,6 +49,7 @@ pub fn is_mount_point(directory: impl AsFd, name: &Path) -> bool {
 
 /// The bytes below a directory, and its inodes with its own. It follows no symlink below `root`, and skips what
 /// vanishes meanwhile or has a path longer than `PATH_MAX`. A missing directory has no bytes.
+#[expect(clippy::disallowed_methods, reason = "streams directories of any size; an error only lowers the estimate")]
 pub fn usage(root: &Path) -> (u64, u64) {
     let (mut bytes, mut inodes, mut links) = (0_u64, 1, Links::default());
     let Ok(root) = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(root) else {

@@ -2,7 +2,7 @@
 //!
 //! It is the first by name, as with containerd. The directory is read for each Pod, so a change needs no restart.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -31,7 +31,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// `None` if the file has been removed since the directory was listed.
+    /// `None` if it is not a regular file, or has been removed since the directory was listed.
     fn read(path: PathBuf) -> io::Result<Option<Self>> {
         let Some((text, modified)) = read_file(&path)? else { return Ok(None) };
         let folder = parse::folder(&text).map(|name| path.with_file_name(name));
@@ -72,11 +72,17 @@ impl Entry {
             .is_some_and(|old| if self.calls_built_in() { *old == self.stamp } else { old.has_text_of(&self.stamp) })
     }
 
+    /// Fails if the configuration uses plugin files, and they could not be read.
+    fn check_plugin_files(&self) -> io::Result<()> {
+        match &self.plugin_files {
+            Err(error) if self.is_conflist() => Err(io::Error::other(error.clone())),
+            _ => Ok(()),
+        }
+    }
+
     fn parse(&self) -> io::Result<List> {
-        let files = match &self.plugin_files {
-            Err(error) if self.is_conflist() => return Err(io::Error::other(error.clone())),
-            files => files.as_deref().unwrap_or_default(),
-        };
+        self.check_plugin_files()?;
+        let files = self.plugin_files.as_deref().unwrap_or_default();
         let list = parse::list(&self.text, self.is_conflist(), files).map_err(|error| {
             let error = util::redact::parse_error(&error);
             io::Error::other(format!("invalid cni config {}: {error}", self.path.display()))
@@ -85,37 +91,34 @@ impl Entry {
     }
 }
 
-/// A file's content and the time of its last change. `None` if it does not exist.
+/// A file's content and the time of its last change. `None` if there is no regular file.
 fn read_file(path: &Path) -> io::Result<Option<(Vec<u8>, SystemTime)>> {
+    if !util::fs::is_file(path)? {
+        return Ok(None);
+    }
     let read = || -> io::Result<(Vec<u8>, SystemTime)> {
         let (file, mut text) = (File::open(path)?, Vec::new());
         let modified = file.metadata()?.modified()?;
         if file.take(MAX_FILE_BYTES + 1).read_to_end(&mut text)? as u64 > MAX_FILE_BYTES {
-            return Err(io::Error::other("it is larger than 1 MiB"));
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is larger than 1 MiB"));
         }
         Ok((text, modified))
     };
     match read() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(io::Error::other(format!("read cni config {}: {error}", path.display()))),
+        Err(error) => Err(io::Error::new(error.kind(), format!("read cni config {}: {error}", path.display()))),
         Ok(found) => Ok(Some(found)),
     }
 }
 
 /// The paths in a directory, by name. A directory that does not exist has none.
 fn paths_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut paths: Vec<PathBuf> = match fs::read_dir(directory) {
-        Ok(listing) => listing.flatten().map(|entry| entry.path()).collect(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(error) => return Err(io::Error::other(format!("read {}: {error}", directory.display()))),
-    };
-    paths.sort_unstable();
-    Ok(paths)
+    Ok(util::fs::list(directory)?.into_iter().map(|entry| entry.path).collect())
 }
 
 fn plugin_files(folder: &Path) -> io::Result<Vec<PluginFile>> {
-    let mut paths = if folder.is_file() { Vec::new() } else { paths_in(folder)? };
-    paths.retain(|path| path.extension().is_some_and(|it| it == "conf") && path.is_file());
+    let mut paths = if util::fs::is_file(folder)? { Vec::new() } else { paths_in(folder)? };
+    paths.retain(|path| path.extension().is_some_and(|it| it == "conf"));
     if paths.len() > MAX_PLUGIN_FILES {
         return Err(io::Error::other(format!("{} has more than {MAX_PLUGIN_FILES} plugins", folder.display())));
     }
@@ -130,17 +133,16 @@ pub(super) fn entries(directory: &Path) -> io::Result<impl Iterator<Item = io::R
         let has_extension = path.extension().is_some_and(|it| it == "conf" || it == "conflist" || it == "json");
         // Installing podman adds this network for its own containers. No Service reaches a Pod in it.
         let is_podmans = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("87-podman"));
-        has_extension && !is_podmans && path.is_file()
+        has_extension && !is_podmans
     });
     Ok(paths.into_iter().filter_map(|path| Entry::read(path).transpose()))
 }
 
 /// As [`entries`], without the leftovers that the runtime in `root` has recorded.
 fn current_entries(directory: &Path, root: &Path) -> io::Result<impl Iterator<Item = io::Result<Entry>>> {
-    let mut record: Option<Record> = None;
-    let mut is_leftover =
-        move |entry: &Entry| !entry.is_ours() && entry.is_leftover(record.get_or_insert_with(|| Record::load(root)));
-    Ok(entries(directory)?.filter(move |entry| !entry.as_ref().is_ok_and(&mut is_leftover)))
+    let record = Record::load(root)?;
+    let is_leftover = move |entry: &Entry| !entry.is_ours() && entry.is_leftover(&record);
+    Ok(entries(directory)?.filter(move |entry| !entry.as_ref().is_ok_and(&is_leftover)))
 }
 
 /// The plugins that connect new Pods, or `None` if the runtime does that itself. An invalid file is an error, because
@@ -161,18 +163,34 @@ pub(super) fn select(directory: &Path, root: &Path, role: NetworkRole) -> io::Re
 
 /// Whether the directory has a configuration, valid or not, of another network than the built-in one. `root` is the
 /// runtime's directory.
-#[must_use]
-pub fn has_configuration(directory: &Path, root: &Path) -> bool {
-    let Ok(mut entries) = current_entries(directory, root) else { return true };
-    entries.any(|entry| !entry.is_ok_and(|entry| entry.calls_built_in()))
+///
+/// # Errors
+/// A file that could change the result cannot be read.
+pub fn has_configuration(directory: &Path, root: &Path) -> io::Result<bool> {
+    for entry in current_entries(directory, root)? {
+        let entry = entry?;
+        if !entry.calls_built_in() {
+            return entry.check_plugin_files().map(|()| true);
+        }
+    }
+    Ok(false)
 }
 
-/// The files that are ignored, because they were there before the built-in network was.
+/// The files that are ignored, because they were there before the built-in network was. For messages: it is
+/// empty after an error.
 #[must_use]
 pub fn leftovers(directory: &Path, root: &Path) -> Vec<PathBuf> {
-    let record = Record::load(root);
-    let all = entries(directory).into_iter().flatten().flatten();
-    all.filter(|entry| entry.is_leftover(&record)).map(|entry| entry.path).collect()
+    try_leftovers(directory, root).unwrap_or_default()
+}
+
+/// As [`leftovers`], but fails if the directory or a recorded file cannot be read.
+pub(super) fn try_leftovers(directory: &Path, root: &Path) -> io::Result<Vec<PathBuf>> {
+    let record = Record::load(root)?;
+    let mut found = Vec::new();
+    for path in paths_in(directory)?.into_iter().filter(|path| record.leftovers.contains_key(path)) {
+        found.extend(Entry::read(path)?.filter(|entry| entry.is_leftover(&record)).map(|entry| entry.path));
+    }
+    Ok(found)
 }
 
 /// Other plugins' files that chain or delegate to the built-in network. They are skipped while that is replaced.
@@ -192,11 +210,15 @@ pub struct MainPlugin {
 }
 
 /// The main plugin of a node whose built-in network is replaced. `None` while there is no valid configuration.
-#[must_use]
-pub fn main_plugin(directory: &Path) -> Option<MainPlugin> {
-    for entry in entries(directory).ok()? {
-        let list = entry.and_then(|entry| entry.parse()).ok()?;
-        let plugin = list.plugins.first()?;
+///
+/// # Errors
+/// A file that could change the result cannot be read.
+pub fn main_plugin(directory: &Path) -> io::Result<Option<MainPlugin>> {
+    for entry in entries(directory)? {
+        let entry = entry?;
+        entry.check_plugin_files()?;
+        let Ok(list) = entry.parse() else { break };
+        let Some(plugin) = list.plugins.first() else { break };
         // Multus delegates to the next file.
         if list.calls_built_in || plugin.kind.starts_with("multus") {
             continue;
@@ -208,14 +230,16 @@ pub fn main_plugin(directory: &Path) -> Option<MainPlugin> {
             _ => None,
         };
         let bridge = name.map(|name| name.and_then(Value::as_str).unwrap_or(DEFAULT_BRIDGE).to_owned());
-        return Some(MainPlugin { kind: plugin.kind.clone(), bridge });
+        return Ok(Some(MainPlugin { kind: plugin.kind.clone(), bridge }));
     }
-    None
+    Ok(None)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use std::fs;
+
     use serde_json::json;
 
     use super::super::switch;
@@ -265,10 +289,10 @@ mod tests {
         node.write("87-podman-bridge.conflist", &json!([{"type": "bridge"}]));
         node.write(FILE_NAME, &json!([{"type": PLUGIN_TYPE}]));
         assert_eq!(node.selected(PRIMARY), None);
-        assert!(!has_configuration(&node.directory(), &node.root()));
+        assert!(!has_configuration(&node.directory(), &node.root()).unwrap());
         node.write("99-pods.conf", &json!([{"type": "bridge"}]));
         assert_eq!(node.selected(PRIMARY).as_deref(), Some("99-pods.conf"));
-        assert!(has_configuration(&node.directory(), &node.root()));
+        assert!(has_configuration(&node.directory(), &node.root()).unwrap());
     }
 
     #[test]
@@ -276,7 +300,7 @@ mod tests {
         let node = Node::new();
         node.write("00-multus.conf", &json!([{"type": "multus-shim", "clusterNetwork": format!("/host/{FILE_NAME}")}]));
         assert!(select(&node.directory(), &node.root(), PRIMARY).unwrap().unwrap().calls_built_in);
-        assert!(!has_configuration(&node.directory(), &node.root()));
+        assert!(!has_configuration(&node.directory(), &node.root()).unwrap());
         assert_eq!(node.selected(NetworkRole::Replaced), None);
         node.write(FILE_NAME, &json!([{"type": PLUGIN_TYPE}]));
         node.write("10-flannel.conflist", &json!([{"type": "flannel"}]));
@@ -289,7 +313,7 @@ mod tests {
         let list = json!({"name": PLUGIN_TYPE, "plugins": [{"type": "bridge"}]});
         fs::write(node.directory().join("10-pods.conflist"), list.to_string()).unwrap();
         assert_eq!(node.selected(NetworkRole::Replaced).as_deref(), Some(PLUGIN_TYPE));
-        assert!(has_configuration(&node.directory(), &node.root()));
+        assert!(has_configuration(&node.directory(), &node.root()).unwrap());
     }
 
     #[test]
@@ -325,7 +349,7 @@ mod tests {
     fn the_main_plugin_is_found_behind_multus() {
         let node = Node::new();
         node.write("00-multus.conf", &json!([{"type": "multus-shim"}]));
-        assert_eq!(main_plugin(&node.directory()), None);
+        assert_eq!(main_plugin(&node.directory()).unwrap(), None);
         for (plugin, bridge) in [
             (json!({"type": "flannel", "delegate": {"hairpinMode": true}}), Some("cni0")),
             (json!({"type": "flannel", "delegate": {"type": "ipvlan"}}), None),
@@ -333,7 +357,7 @@ mod tests {
             (json!({"type": "cilium-cni"}), None),
         ] {
             node.write("10-main.conflist", &json!([plugin, {"type": "portmap"}]));
-            let found = main_plugin(&node.directory()).unwrap();
+            let found = main_plugin(&node.directory()).unwrap().unwrap();
             assert_eq!((Some(found.kind.as_str()), found.bridge.as_deref()), (plugin["type"].as_str(), bridge));
         }
     }
@@ -368,5 +392,13 @@ mod tests {
         File::create(node.directory().join("10-big.conf")).unwrap().set_len(MAX_FILE_BYTES + 1).unwrap();
         let error = select(&node.directory(), &node.root(), PRIMARY).unwrap_err().to_string();
         assert!(error.contains("10-big.conf") && error.contains("larger than 1 MiB"), "{error}");
+    }
+
+    #[test]
+    fn an_unreadable_file_is_neither_absent_nor_another_network() {
+        let node = Node::new();
+        std::os::unix::fs::symlink("10-loop.conf", node.directory().join("10-loop.conf")).unwrap();
+        assert!(select(&node.directory(), &node.root(), PRIMARY).is_err());
+        assert!(has_configuration(&node.directory(), &node.root()).is_err());
     }
 }

@@ -120,7 +120,7 @@ pub(crate) fn attach(
 
 /// Whether plugins may have something of the sandbox.
 pub(crate) fn is_attached(config: &Config, id: &str) -> bool {
-    config.sandbox_directory(id).join(FILE).exists()
+    util::fs::exists(config.sandbox_directory(id).join(FILE)).unwrap_or(true)
 }
 
 /// What [`detach`] does when a plugin's DEL fails.
@@ -142,6 +142,9 @@ pub(crate) fn detach(config: &Config, id: &str, on_failure: OnFailure) -> io::Re
     for plugin in attachment.list.plugins.iter().rev() {
         // Uninstalling Istio deletes its plugin, which must not keep its Pods from ending.
         if let Err(error) = program(&attachment.bin_dirs, plugin) {
+            if error.kind() != io::ErrorKind::NotFound && on_failure == OnFailure::Retry {
+                return Err(error);
+            }
             tracing::warn!(id, %error, "skipping a plugin in the clean-up of a Pod's network");
             continue;
         }
@@ -149,7 +152,8 @@ pub(crate) fn detach(config: &Config, id: &str, on_failure: OnFailure) -> io::Re
         failed = failed.or(attachment.call(config, plugin, "DEL").err());
         faults::here("plugin deleted");
     }
-    let is_retired = || state::load::<SandboxState>(&config.sandbox_directory(id)).is_some_and(|it| it.is_retired);
+    let is_retired =
+        || matches!(state::load(&config.sandbox_directory(id)), Ok(Some(SandboxState { is_retired: true, .. })));
     match failed {
         Some(error) if attachment.result.is_some() && on_failure == OnFailure::Retry && !is_retired() => {
             return Err(io::Error::other(format!("failed to destroy network for sandbox {id:?}: {error}")));
@@ -218,9 +222,12 @@ fn complaint(ended: &helper::Ended) -> String {
 }
 
 fn program(bin_dirs: &[PathBuf], plugin: &Plugin) -> io::Result<PathBuf> {
-    let found = bin_dirs.iter().map(|directory| directory.join(&plugin.kind)).find(|path| path.is_file());
-    found.ok_or_else(|| {
-        let path: Vec<_> = bin_dirs.iter().map(|directory| directory.to_string_lossy()).collect();
-        io::Error::other(format!("failed to find plugin {:?} in path [{}]", plugin.kind, path.join(" ")))
-    })
+    for path in bin_dirs.iter().map(|directory| directory.join(&plugin.kind)) {
+        if util::fs::is_file(&path)? {
+            return Ok(path);
+        }
+    }
+    let path: Vec<_> = bin_dirs.iter().map(|directory| directory.to_string_lossy()).collect();
+    let message = format!("failed to find plugin {:?} in path [{}]", plugin.kind, path.join(" "));
+    Err(io::Error::new(io::ErrorKind::NotFound, message))
 }

@@ -3,7 +3,7 @@
 //! The runtime allocates the Pod's addresses as always, and leaves them in a file before it runs the configuration.
 //! The plugin creates the link and reports it. Host ports, policies and the release of addresses stay with the runtime.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -32,7 +32,7 @@ fn assignment(sandbox: &str) -> PathBuf {
 
 /// Tells the plugin which addresses a sandbox has.
 pub(super) fn assign(sandbox: &str, network: &Network) -> io::Result<()> {
-    fs::create_dir_all(ASSIGNMENTS)?;
+    util::fs::create_dir_all(ASSIGNMENTS)?;
     files::private(&assignment(sandbox), &serde_json::to_vec(network)?)
 }
 
@@ -85,7 +85,8 @@ fn add(version: &str) -> io::Result<Value> {
         return Err(io::Error::other(format!("Coxswain's Pod network can only be a Pod's default network, on {LINK}")));
     }
     let is_id = sandbox.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let text = is_id.then(|| fs::read(assignment(&sandbox))).and_then(Result::ok).ok_or_else(|| {
+    let text = if is_id && !sandbox.is_empty() { util::fs::read(assignment(&sandbox))? } else { None };
+    let text = text.ok_or_else(|| {
         io::Error::other(format!(
             "sandbox {sandbox:?} has no address in Coxswain's Pod network, which serves only the built-in runtime"
         ))

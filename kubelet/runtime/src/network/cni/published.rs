@@ -36,8 +36,8 @@ struct Created {
 }
 
 impl Created {
-    fn load(root: &Path) -> Self {
-        fs::read(root.join(RECORD)).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+    fn load(root: &Path) -> io::Result<Self> {
+        Ok(files::read_json(&root.join(RECORD))?.unwrap_or_default())
     }
 }
 
@@ -46,30 +46,36 @@ impl Created {
 /// # Errors
 /// A file cannot be written, as on a read-only file system.
 pub fn write(conf_dir: &Path, bin_dir: &Path, root: &Path) -> io::Result<()> {
-    write_beside(conf_dir, bin_dir, root, OTHER_RUNTIMES.iter().any(|socket| Path::new(socket).exists()))
+    // A socket that cannot be inspected may be there.
+    let has_other_runtime = OTHER_RUNTIMES.iter().any(|socket| util::fs::exists(socket).unwrap_or(true));
+    crate::transient::retry(|| write_beside(conf_dir, bin_dir, root, has_other_runtime))
 }
 
 fn write_beside(conf_dir: &Path, bin_dir: &Path, root: &Path, has_other_runtime: bool) -> io::Result<()> {
     let (configuration, program) = (conf_dir.join(FILE_NAME), bin_dir.join(PLUGIN_TYPE));
-    let old = Created::load(root);
+    let old = Created::load(root)?;
     let mut created = Created { files: [configuration.clone(), program.clone()].into(), ..old.clone() };
-    let missing = conf_dir.ancestors().chain(bin_dir.ancestors()).filter(|directory| !directory.exists());
-    created.directories.extend(missing.map(Path::to_owned));
+    for directory in conf_dir.ancestors().chain(bin_dir.ancestors()) {
+        if !util::fs::exists(directory)? {
+            created.directories.insert(directory.to_owned());
+        }
+    }
     old.files.difference(&created.files).try_for_each(|file| files::remove(file))?;
     if created != old {
         files::replace(&root.join(RECORD), &serde_json::to_vec(&created)?)?;
     }
     replace(&program, &script(&std::env::current_exe()?), 0o755)?;
     // Multus and Istio must find the network that is in use.
-    if directory::has_configuration(conf_dir, root) {
+    if directory::has_configuration(conf_dir, root)? {
         return files::remove(&configuration);
     }
     // The files that we ignore may be that runtime's network, and ours would sort before them.
-    if has_other_runtime && !configuration.exists() && !directory::leftovers(conf_dir, root).is_empty() {
+    if has_other_runtime && !util::fs::exists(&configuration)? && !directory::try_leftovers(conf_dir, root)?.is_empty()
+    {
         return Ok(());
     }
     // Another cluster's file may chain to a plugin whose agent is gone.
-    if old.files.contains(&configuration) && plugins_in(&configuration).iter().any(|kind| kind == PLUGIN_TYPE) {
+    if old.files.contains(&configuration) && plugins_in(&configuration)?.iter().any(|kind| kind == PLUGIN_TYPE) {
         return Ok(());
     }
     let list = json!({"cniVersion": CNI_VERSION, "name": PLUGIN_TYPE, "plugins": [{"type": PLUGIN_TYPE}]});
@@ -94,7 +100,7 @@ pub fn withdraw_if_unused(conf_dir: &Path, root: &Path) -> io::Result<()> {
 /// # Errors
 /// A file cannot be removed.
 pub fn withdraw(root: &Path) -> io::Result<()> {
-    for file in Created::load(root).files {
+    for file in Created::load(root)?.files {
         files::remove(&file)?;
         // Cilium renames the configurations that it finds.
         files::remove(&file.with_extension("conflist.cilium_bak"))?;
@@ -106,15 +112,15 @@ pub fn withdraw(root: &Path) -> io::Result<()> {
 pub(crate) fn remove(root: &Path) -> io::Result<()> {
     withdraw(root)?;
     // Children sort after their parents.
-    for directory in Created::load(root).directories.iter().rev() {
+    for directory in Created::load(root)?.directories.iter().rev() {
         drop(fs::remove_dir(directory));
     }
     Ok(())
 }
 
-fn plugins_in(configuration: &Path) -> Vec<String> {
-    let list = fs::read(configuration).and_then(|text| parse::list(&text, true, &[]));
-    list.into_iter().flat_map(|list| list.plugins).map(|plugin| plugin.kind).collect()
+fn plugins_in(configuration: &Path) -> io::Result<Vec<String>> {
+    let list = util::fs::read(configuration)?.and_then(|text| parse::list(&text, true, &[]).ok());
+    Ok(list.into_iter().flat_map(|list| list.plugins).map(|plugin| plugin.kind).collect())
 }
 
 /// A link would not do: Multus looks for the plugin inside its container, where only this directory is mounted.
@@ -131,7 +137,7 @@ fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     }
     let draft = path.with_extension("tmp");
     let write = || -> io::Result<()> {
-        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        path.parent().map_or(Ok(()), util::fs::create_dir_all)?;
         fs::write(&draft, content)?;
         fs::set_permissions(&draft, fs::Permissions::from_mode(mode))?;
         fs::rename(&draft, path)

@@ -4,9 +4,9 @@
 //! it takes over, and ignores them. Pods cannot move between networks, so those of the former one are retired.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
@@ -47,8 +47,8 @@ pub(super) struct Record {
 
 impl Record {
     /// The record of the runtime in `root`. A missing or damaged one is empty.
-    pub fn load(root: &Path) -> Self {
-        fs::read(root.join(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default()
+    pub fn load(root: &Path) -> io::Result<Self> {
+        Ok(files::read_json(&root.join(FILE))?.unwrap_or_default())
     }
 }
 
@@ -66,9 +66,9 @@ pub(crate) fn apply(config: &Config) -> io::Result<()> {
 
 fn record(config: &Config) -> io::Result<()> {
     let Some(conf_dir) = &config.cni_conf_dir else { return Ok(()) };
-    let old = Record::load(&config.root);
+    let old = Record::load(&config.root)?;
     // Every version writes this file when it opens. A node of an earlier one may be using what it has found.
-    let is_new_node = !config.root.join("ipam.json").exists();
+    let is_new_node = !util::fs::exists(config.root.join("ipam.json"))?;
     let new = match config.network_role {
         NetworkRole::Replaced => {
             retire(config, |sandbox| sandbox.network.is_some())?;
@@ -77,7 +77,10 @@ fn record(config: &Config) -> io::Result<()> {
         NetworkRole::Fallback => Record { is_replaced: old.is_replaced, leftovers: BTreeMap::new() },
         NetworkRole::Primary { ignores_leftovers } if old.is_replaced || (is_new_node && ignores_leftovers) => {
             retire(config, |sandbox| !sandbox.plugged_ips.is_empty())?;
-            let found = directory::entries(conf_dir).into_iter().flatten().flatten().filter(|entry| !entry.is_ours());
+            // An oversized file is reported for each Pod, and must not keep the node from starting.
+            let is_oversized = |error: &io::Error| error.kind() == io::ErrorKind::FileTooLarge;
+            let found = directory::entries(conf_dir)?.filter(|entry| !entry.as_ref().is_err_and(is_oversized));
+            let found = found.collect::<io::Result<Vec<_>>>()?.into_iter().filter(|entry| !entry.is_ours());
             Record { is_replaced: false, leftovers: found.map(|entry| (entry.path, entry.stamp)).collect() }
         }
         NetworkRole::Primary { .. } => return Ok(()),
@@ -89,9 +92,9 @@ fn record(config: &Config) -> io::Result<()> {
 }
 
 fn retire(config: &Config, is_on_former_network: impl Fn(&SandboxState) -> bool) -> io::Result<()> {
-    for entry in fs::read_dir(config.root.join("sandboxes"))? {
-        let directory = entry?.path();
-        let sandbox: Option<SandboxState> = state::load(&directory);
+    for entry in util::fs::list(config.root.join("sandboxes"))? {
+        let directory = entry.path;
+        let sandbox: Option<SandboxState> = state::load(&directory)?;
         if let Some(sandbox) = sandbox.filter(|sandbox| !sandbox.is_retired && is_on_former_network(sandbox)) {
             state::save(&directory, &SandboxState { is_retired: true, ..sandbox })?;
         }
