@@ -1,6 +1,6 @@
 //! The signatures that made images pass, in one file for each image ID.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
@@ -35,20 +35,24 @@ impl Proofs {
         is_digest(image_id).then(|| self.0.join(image_id.trim_start_matches("sha256:")))
     }
 
-    /// A damaged file counts as empty, so the registry is asked again.
+    /// A damaged or unreadable file counts as empty, so the registry is asked again.
     pub fn read(&self, image_id: &str) -> Vec<Signature> {
-        let bytes = self.path(image_id).and_then(|path| fs::read(path).ok()).unwrap_or_default();
+        self.path(image_id).and_then(|path| Self::load(&path).ok()).unwrap_or_default()
+    }
+
+    fn load(path: &Path) -> io::Result<Vec<Signature>> {
+        let bytes = util::fs::read(path)?.unwrap_or_default();
         let parse = |entry: Entry<'_>| {
             let format = if entry.annotations().is_null() { Format::Bundle } else { Format::SimpleSigning };
             let blob = decode(entry.blob(), "").ok()?;
             Signature::parse(format, entry.digest(), blob, entry.annotations()).ok()
         };
-        List::read(&json::from_slice(&bytes).unwrap_or_default()).iter().filter_map(parse).collect()
+        Ok(List::read(&json::from_slice(&bytes).unwrap_or_default()).iter().filter_map(parse).collect())
     }
 
     pub fn add(&self, image_id: &str, mut signatures: Vec<Signature>) -> io::Result<()> {
         let path = self.path(image_id).ok_or_else(|| io::Error::other("the image ID is not a sha256 digest"))?;
-        let kept = self.read(image_id);
+        let kept = Self::load(&path)?;
         signatures.retain(|signature| !kept.contains(signature));
         if signatures.is_empty() {
             return Ok(());
@@ -62,12 +66,12 @@ impl Proofs {
 
     /// Removes the files of the images for whose ID `exists` is false.
     pub fn prune(&self, exists: &dyn Fn(&str) -> bool) {
-        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
-            let modified = entry.metadata().and_then(|metadata| metadata.modified());
+        // After any error a file stays, and the next call tries again.
+        for entry in util::fs::list(&self.0).unwrap_or_default() {
+            let modified = fs::symlink_metadata(&entry.path).and_then(|metadata| metadata.modified());
             let is_old = modified.is_ok_and(|time| time + MINIMUM_AGE < SystemTime::now());
-            if is_old && !exists(&format!("sha256:{}", entry.file_name().to_string_lossy())) {
-                // The next call tries again.
-                drop(fs::remove_file(entry.path()));
+            if is_old && !exists(&format!("sha256:{}", entry.name.to_string_lossy())) {
+                drop(fs::remove_file(entry.path));
             }
         }
     }
