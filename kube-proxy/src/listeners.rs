@@ -62,15 +62,15 @@ fn parse(line: &str, state: &str) -> Option<Socket> {
 
 impl Socket {
     /// Reads the open files of every process, so it is slow. The kernel's own sockets have no owner, and processes in
-    /// other PID namespaces cannot be seen.
+    /// other PID namespaces cannot be seen. The owner only improves a message, so errors are ignored.
     pub fn owner(&self) -> Option<Process> {
         let link = format!("socket:[{}]", self.inode);
-        std::fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
-            let pid = process.file_name().to_str()?.parse().ok()?;
-            let files = std::fs::read_dir(process.path().join("fd")).ok()?.flatten();
-            let mut targets = files.filter_map(|file| std::fs::read_link(file.path()).ok());
+        util::fs::list("/proc").ok()?.into_iter().find_map(|process| {
+            let pid = process.name.to_str()?.parse().ok()?;
+            let files = util::fs::list(process.path.join("fd")).ok()?.into_iter();
+            let mut targets = files.filter_map(|file| std::fs::read_link(file.path).ok());
             targets.find(|target| target.as_os_str() == link.as_str())?;
-            let name = std::fs::read_to_string(process.path().join("comm")).ok()?;
+            let name = std::fs::read_to_string(process.path.join("comm")).ok()?;
             Some(Process { name: name.trim().to_owned(), pid })
         })
     }

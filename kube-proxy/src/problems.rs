@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fmt, fs, io};
+use std::time::Duration;
+use std::{fmt, io};
 
 use client::{EventType, Recorder};
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -13,6 +14,7 @@ use util::file::{Durability, Replace, Temporary};
 
 /// One cause can affect hundreds of objects.
 const MAX_LINES: usize = 20;
+const RETRY: Duration = Duration::from_secs(1);
 
 /// Where network components report their current problems. Clones share their state. The default only logs.
 #[derive(Clone, Default)]
@@ -22,6 +24,9 @@ pub struct Problems(Arc<Mutex<State>>);
 struct State {
     by_source: BTreeMap<&'static str, BTreeSet<String>>,
     output: Option<Output>,
+    /// The sources whose file is outdated, because it could not be written or removed.
+    unsaved: BTreeSet<&'static str>,
+    is_retrying: bool,
 }
 
 struct Output {
@@ -45,7 +50,7 @@ impl Problems {
     pub fn new(dir: PathBuf, node: &str, client: Client) -> Self {
         let origin = ("cox-network", "NetworkProblem");
         let output = Output { dir, node: node.to_owned(), client, origin, recorder: None };
-        Self(Arc::new(Mutex::new(State { by_source: BTreeMap::new(), output: Some(output) })))
+        Self(Arc::new(Mutex::new(State { output: Some(output), ..State::default() })))
     }
 
     /// For problems outside the network: their events come from `cox` and have this reason.
@@ -58,7 +63,7 @@ impl Problems {
     }
 
     /// Replaces the problems of `source`, a word such as `firewall`. Each new line is logged and becomes an event.
-    /// It needs a tokio runtime.
+    /// A record that cannot be saved is retried in the background. It needs a tokio runtime.
     pub fn set(&self, source: &'static str, lines: impl IntoIterator<Item = String>) {
         let lines: BTreeSet<String> = lines.into_iter().map(|line| line.replace(['\r', '\n'], " ")).collect();
         let state = &mut *self.0.lock();
@@ -72,18 +77,53 @@ impl Problems {
                 output.event(line);
             }
         }
-        if let Some(Err(error)) = state.output.as_ref().map(|output| output.save(source, &lines)) {
-            tracing::warn!(%error, source, "failed to record problems for `cox status`");
-        }
         state.by_source.insert(source, lines);
+        if let Err(error) = state.save(source) {
+            tracing::warn!(%error, source, "failed to record problems for `cox status`; retrying");
+            if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !state.is_retrying) {
+                state.is_retrying = true;
+                runtime.spawn(self.clone().retry());
+            }
+        }
     }
 
-    /// The problems of all sources that are recorded in `dir`.
+    /// Returns when every record is saved.
+    async fn retry(self) {
+        loop {
+            tokio::time::sleep(RETRY).await;
+            let mut state = self.0.lock();
+            for source in state.unsaved.clone() {
+                // The first failure was logged.
+                _ = state.save(source);
+            }
+            if state.unsaved.is_empty() {
+                state.is_retrying = false;
+                return;
+            }
+        }
+    }
+
+    /// The problems of all sources that are recorded in `dir`. A record that cannot be read is itself a problem.
     pub fn read(dir: &Path) -> Vec<String> {
-        let files = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        let files: BTreeSet<PathBuf> = files.filter(|path| path.extension().is_none()).collect();
-        let texts = files.iter().filter_map(|path| fs::read_to_string(path).ok());
-        texts.flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>()).collect()
+        let unreadable = |error: io::Error| vec![format!("cannot read the node's recorded problems: {error}")];
+        let lines = |text: Option<String>| text.unwrap_or_default().lines().map(str::to_owned).collect::<Vec<_>>();
+        match util::fs::list(dir) {
+            Ok(entries) => {
+                let records = entries.into_iter().filter(|entry| entry.path.extension().is_none());
+                records.flat_map(|entry| util::fs::read_to_string(entry.path).map_or_else(unreadable, lines)).collect()
+            }
+            Err(error) => unreadable(error),
+        }
+    }
+}
+
+impl State {
+    fn save(&mut self, source: &'static str) -> io::Result<()> {
+        let (Some(output), Some(lines)) = (&self.output, self.by_source.get(source)) else { return Ok(()) };
+        self.unsaved.insert(source);
+        output.save(source, lines)?;
+        self.unsaved.remove(source);
+        Ok(())
     }
 }
 
@@ -91,16 +131,13 @@ impl Output {
     fn save(&self, source: &str, lines: &BTreeSet<String>) -> io::Result<()> {
         let file = self.dir.join(source);
         if lines.is_empty() {
-            return match fs::remove_file(file) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                _ => Ok(()),
-            };
+            return util::fs::remove_file(file);
         }
         let mut shown: Vec<String> = lines.iter().take(MAX_LINES).cloned().collect();
         if lines.len() > MAX_LINES {
             shown.push(format!("{source}: {} more problems", lines.len() - MAX_LINES));
         }
-        fs::create_dir_all(&self.dir)?;
+        util::fs::create_dir_all(&self.dir)?;
         let draft = file.with_extension("tmp");
         Replace::with_umask(Temporary::Reused(draft), Durability::Unsynced).write(&file, shown.join("\n").as_bytes())
     }
@@ -117,5 +154,25 @@ impl Output {
         let (component, reason) = self.origin;
         let start = || Recorder::new(self.client.clone(), component, &self.node);
         self.recorder.get_or_insert_with(start).record(node, EventType::Warning, reason, message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_record_that_cannot_be_saved_or_read_is_retried_and_reported() {
+        let silent = |_: http::Request<kube::client::Body>| {
+            std::future::pending::<Result<http::Response<kube::client::Body>, std::convert::Infallible>>()
+        };
+        let (dir, client) = (tempfile::tempdir().unwrap(), client::in_process(tower::service_fn(silent), "default"));
+        std::fs::create_dir(dir.path().join("dns")).unwrap();
+        Problems::new(dir.path().to_owned(), "n1", client).set("dns", ["broken".to_owned()]);
+        assert!(Problems::read(dir.path())[0].contains("Is a directory"));
+        std::fs::remove_dir(dir.path().join("dns")).unwrap();
+        tokio::time::sleep(RETRY * 2).await;
+        assert_eq!(Problems::read(dir.path()), ["broken"]);
     }
 }

@@ -51,12 +51,14 @@ pub async fn replaced(args: &NodeArgs, ip: IpAddr) -> String {
             continue;
         }
         misses = misses.saturating_add(1);
-        let in_family =
-            |new: IpAddr| if new.is_ipv4() == ip.is_ipv4() { Some(new) } else { node_network::of_other_family(new) };
+        // After an error the node keeps its address, and the next check tries again.
+        let in_family = |new: IpAddr| {
+            if new.is_ipv4() == ip.is_ipv4() { Some(new) } else { node_network::of_other_family(new).ok()? }
+        };
         let Some(new) = node_network::address(args).ok().and_then(in_family).filter(|new| *new != ip) else { continue };
         let candidate = if args.node_interface.is_some() || (interface.is_some() && interface_of(new) == interface) {
             Candidate::SameInterface
-        } else if netif::routed_address(Family::of(ip)) == Some(new) {
+        } else if netif::routed_address(Family::of(ip)).is_ok_and(|routed| routed == Some(new)) {
             Candidate::Routed
         } else {
             Candidate::Unrouted

@@ -67,7 +67,7 @@ pub fn kubelet_config(layout: &Layout, machine: &Machine) -> Result<kubelet::Con
     config.other_features.push(app_source::remote::GUARDS_FEATURE.to_owned());
     if machine.routes_pods {
         let public_key = wireguard_key_file(layout, machine).map(|file| wireguard::prepare(&file)).transpose()?;
-        let server = keys::peer::is_server(layout);
+        let server = keys::peer::is_server(layout)?;
         let settings = pod_network::Settings { server, public_key, ..machine.pod_network };
         config.node_annotations.insert(pod_network::ANNOTATION.to_owned(), settings.annotation());
         config.other_features.push(pod_network::FEATURE.to_owned());
@@ -181,6 +181,7 @@ pub fn start_kubelet(
     shutdown: &Shutdown,
     parts: &mut Parts,
 ) -> Result<()> {
+    crate::problems::publish_failures(layout, machine, clients);
     startup::machine::check_external_ip(machine)?;
     let mut config = kubelet_config(layout, machine)?;
     let storage = config.storage_dir.clone();
@@ -194,7 +195,7 @@ pub fn start_kubelet(
     ];
     let logs = crate::history::start(layout, machine, clients, &mut config, parts);
     config.extension = Some(crate::monitor::Monitor::new(layout, machine, logs));
-    crate::kubelet_dir::publish(layout, machine, clients, &mut config);
+    crate::kubelet_dir::publish(layout, machine, clients, &mut config)?;
     if let Err(error) = kubelet::share_mounts(&config.root_dir) {
         tracing::warn!(
             %error,
@@ -237,7 +238,8 @@ pub fn start_proxy(layout: &Layout, machine: &Machine, clients: &Clients, parts:
     config.demand = machine.demand.clone();
     config.down_endpoints = DOWN_ENDPOINTS.clone();
     config.first_sync = crate::start_report::FIRST_SYNC.clone();
-    config.snapshot_file = layout.is_agent().then(|| layout.dir().join("run/services.json"));
+    // A server does not need the file, but it does no harm there.
+    config.snapshot_file = layout.is_agent().unwrap_or(true).then(|| layout.dir().join("run/services.json"));
     config.node_client = Some(kube_proxy::NodeClient(clients(&format!("system:node:{}", machine.name))));
     crate::firewall::start(layout, machine, clients, config.problems.clone(), parts);
     if !machine.routes_pods {
@@ -318,9 +320,9 @@ pub fn stop_pods(layout: &Layout, limit: Duration) -> Result<usize> {
         // Another kubelet may run on this machine next.
         crate::pod_logs::var_log(layout).unmount()?;
         kubelet::unmount_public_dir(&layout.kubelet())?;
-        let external = match other_runtime(layout).await {
+        let external = match other_runtime(layout).await? {
             Some(other) => kubelet::stop_pods(&*other, limit).await.context("stop the external runtime's Pods")?,
-            None if layout.dir().join(OTHER_RUNTIME).exists() => return Ok(own),
+            None if util::fs::exists(layout.dir().join(OTHER_RUNTIME))? => return Ok(own),
             None => 0,
         };
         kubelet::unmount_secrets(&layout.kubelet()).context("unmount the tmpfs for Pod secrets")?;
@@ -336,24 +338,25 @@ pub fn external_runtime(layout: &Layout) -> Option<String> {
 }
 
 /// The other runtime that this node has used. One that is away holds up nothing.
-async fn other_runtime(layout: &Layout) -> Option<Arc<Remote>> {
-    let socket = std::fs::read_to_string(layout.dir().join(OTHER_RUNTIME)).ok()?;
+async fn other_runtime(layout: &Layout) -> Result<Option<Arc<Remote>>> {
+    let Some(socket) = util::fs::read_to_string(layout.dir().join(OTHER_RUNTIME))? else { return Ok(None) };
     let remote = Remote::connect(socket.as_ref(), None, kubelet::Settings::default().runtime_patience()).await;
-    remote
+    Ok(remote
         .inspect_err(|error| {
             say(&format!(
                 "cannot connect to the container runtime at {socket}, so its Pods are left as they are: {error}"
             ))
         })
-        .ok()
+        .ok())
 }
 
 /// Removes this node's Pods from another runtime, and the slices that systemd was asked for.
 async fn reset_other_runtime(layout: &Layout) -> Result<()> {
-    if let Some(other) = other_runtime(layout).await {
-        let mut sandboxes = other.list_pod_sandboxes().await?;
-        sandboxes.retain(|it| !it.uid.is_empty() && layout.kubelet().join("pods").join(&it.uid).exists());
-        for sandbox in sandboxes {
+    if let Some(other) = other_runtime(layout).await? {
+        for sandbox in other.list_pod_sandboxes().await? {
+            if sandbox.uid.is_empty() || !util::fs::exists(layout.kubelet().join("pods").join(&sandbox.uid))? {
+                continue;
+            }
             other.stop_pod_sandbox(&sandbox.id).await?;
             other.remove_pod_sandbox(&sandbox.id).await?;
         }
@@ -364,7 +367,7 @@ async fn reset_other_runtime(layout: &Layout) -> Result<()> {
 /// Mounts the volumes of running Pods in the data directory again. The kubelet must be stopped.
 pub fn prepare_downgrade(layout: &Layout) -> Result<()> {
     let root = layout.kubelet();
-    if kubelet::working_dir(&root) == root {
+    if kubelet::working_dir(&root)? == root {
         return Ok(());
     }
     kubelet::remove_public_dir(&root, &layout.cluster_id()).context("move the Pods' volumes to the data directory")
@@ -383,7 +386,7 @@ pub fn reset(layout: &Layout) -> Result<()> {
         .context("remove network rules, routes and links")?;
     crate::pod_logs::var_log(layout).remove()?;
     // The volumes first, so that their unmounts propagate to every copy of the directory.
-    detach_mounts(&kubelet::working_dir(&layout.kubelet()))?;
+    detach_mounts(&kubelet::working_dir(&layout.kubelet())?)?;
     kubelet::remove_public_dir(&layout.kubelet(), &layout.cluster_id())?;
     detach_mounts(layout.dir())
 }

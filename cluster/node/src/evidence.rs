@@ -287,17 +287,18 @@ fn measure(layout: &Layout, kubelet: &Inspector, layers: Vec<(Arc<PodObject>, u6
         all.push(scanned(format!("logs of Pod {namespace}/{name}"), config.pod_logs(namespace, name, uid)));
         all.push(scanned(format!("emptyDir volumes of Pod {namespace}/{name}"), empty_dirs));
     }
-    for volume in std::fs::read_dir(&config.storage_dir).into_iter().flatten().flatten() {
-        let bytes = match volume.metadata().ok().filter(std::fs::Metadata::is_file) {
+    // These sizes only explain a full disk.
+    for volume in util::fs::list(&config.storage_dir).unwrap_or_default() {
+        let bytes = match volume.path.symlink_metadata().ok().filter(std::fs::Metadata::is_file) {
             Some(image) => std::os::unix::fs::MetadataExt::blocks(&image) * 512,
-            None => disk_usage(&volume.path()).0,
+            None => disk_usage(&volume.path).0,
         };
-        if volume.file_name() == volume_api::DELETED_DIRECTORY {
-            all.push(sized("deleted volumes, which go first".to_owned(), volume.path(), bytes));
+        if volume.name == volume_api::DELETED_DIRECTORY {
+            all.push(sized("deleted volumes, which go first".to_owned(), volume.path, bytes));
             continue;
         }
-        let consumer = disks::volume(&volume.file_name().to_string_lossy(), bytes);
-        all.push(Measured { directory: volume.path(), consumer });
+        let consumer = disks::volume(&volume.name.to_string_lossy(), bytes);
+        all.push(Measured { directory: volume.path, consumer });
     }
     all
 }

@@ -1,5 +1,6 @@
 //! Gives /var/lib/kubelet, or the kubelet's `root-dir`, to this node if it is free, and reports it otherwise.
 
+use anyhow::{Context as _, Result};
 use client::parts::Clients;
 use config::schema::SKIP_KUBELET_MOUNT_VARIABLE;
 use datadir::layout::Layout;
@@ -9,8 +10,8 @@ use startup::machine::Machine;
 use crate::problems::problems;
 
 /// Mounts the kubelet's directory at its public path, and sets the path through which the kubelet works. The node
-/// starts even if this fails.
-pub fn publish(layout: &Layout, machine: &Machine, clients: &Clients, config: &mut kubelet::Config) {
+/// starts even if the mount fails, but not if that path is unknown.
+pub fn publish(layout: &Layout, machine: &Machine, clients: &Clients, config: &mut kubelet::Config) -> Result<()> {
     let (root, public) = (&config.root_dir, &config.public_dir);
     let is_skipped = std::env::var_os(SKIP_KUBELET_MOUNT_VARIABLE).is_some_and(|value| !value.is_empty());
     let problem = if is_skipped {
@@ -27,7 +28,7 @@ pub fn publish(layout: &Layout, machine: &Machine, clients: &Clients, config: &m
             )
         })
     };
-    let working_dir = kubelet::working_dir(root);
+    let working_dir = kubelet::working_dir(root).context("find the path through which the kubelet works")?;
     if working_dir != *root {
         config.mounted_from = Some(std::mem::replace(&mut config.root_dir, working_dir));
     }
@@ -35,4 +36,5 @@ pub fn publish(layout: &Layout, machine: &Machine, clients: &Clients, config: &m
         say(&format!("warning: {problem}"));
     }
     problems(layout, machine, clients).with_reason("KubeletDirectoryNotMounted").set("kubelet-directory", problem);
+    Ok(())
 }

@@ -88,7 +88,7 @@ pub fn wait(
     let mut wait = Wait::new(layout, progress)?;
     let mut since = Instant::now();
     loop {
-        let ipv6 = wanted.interface.as_ref().and_then(|name| node_address::on_link(name, Family::V6));
+        let ipv6 = wanted.interface.as_ref().map(|name| node_address::on_link(name, Family::V6)).transpose()?.flatten();
         let (interfaces, default) = (netif::interfaces()?, node_address::find(family)?);
         let host = Host { interfaces, default, interface_has_ipv6: ipv6.is_some() };
         let step = match plan(&wanted, &host) {

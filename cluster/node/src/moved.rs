@@ -5,6 +5,7 @@
 //! can be repeated, and the new path is saved last.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use config::args::node::{CoreArgs, NodeArgs};
 use datadir::layout::{Layout, write_private};
-use host::identity::{Identity, entries, path_in_sandboxes, remembered_name};
+use host::identity::{Identity, path_in_sandboxes, remembered_name};
 use host::progress::Progress;
 use host::{block, mounts, netif};
 use serde_json::Value;
@@ -29,8 +30,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn follow(layout: &Layout, progress: &Progress) -> Result<()> {
     let Some(old) = old_path(layout)? else { return Ok(()) };
     let (from, to) = (old.display(), layout.dir().display());
-    let occupant = Occupant::of(layout, &old);
-    if matches!(&occupant, Occupant::Original(original) if original.is_taken()) {
+    let occupant = Occupant::of(layout, &old).with_context(|| format!("inspect the former data directory {from}"))?;
+    if let Occupant::Original(original) = &occupant
+        && original.is_taken()?
+    {
         bail!(
             "cannot start: {to} is a copy of {from}, which is in use\nhint: stop that one with `cox down --pods \
              --data-dir {from}` and copy it again"
@@ -63,14 +66,17 @@ pub fn follow(layout: &Layout, progress: &Progress) -> Result<()> {
 /// For `cox reset`: removes what a directory that was moved, not copied, left in the kernel under its old path.
 pub fn clean_up(layout: &Layout) -> Result<()> {
     // A damaged identity must not prevent a reset.
-    match old_path(layout).ok().flatten().filter(|old| matches!(Occupant::of(layout, old), Occupant::Nothing)) {
+    match old_path(layout).ok().flatten().filter(|old| matches!(Occupant::of(layout, old), Ok(Occupant::Nothing))) {
         Some(old) => remove_kernel_state(&layout.with_id_of(&old)),
         None => Ok(()),
     }
 }
 
 fn old_path(layout: &Layout) -> Result<Option<PathBuf>> {
-    let last = Identity::load(layout)?.map(|identity| identity.data_dir).or_else(|| path_in_sandboxes(layout));
+    let last = match Identity::load(layout)? {
+        Some(identity) => Some(identity.data_dir),
+        None => path_in_sandboxes(layout)?,
+    };
     Ok(last.filter(|last| last != layout.dir()))
 }
 
@@ -85,19 +91,36 @@ enum Occupant {
 }
 
 impl Occupant {
-    fn of(layout: &Layout, old: &Path) -> Self {
-        let inode = |layout: &Layout| fs::metadata(layout.dir()).ok().map(|meta| (meta.dev(), meta.ino()));
-        let Some(other) = Layout::at(old).ok().filter(|other| other.is_ours() && inode(other) != inode(layout)) else {
-            return Self::Nothing;
-        };
-        let key = |layout: &Layout| Some(Identity::load(layout).ok()??.machine_key);
+    fn of(layout: &Layout, old: &Path) -> Result<Self> {
+        let inode = |dir: &Path| util::fs::metadata(dir).map(|found| found.map(|meta| (meta.dev(), meta.ino())));
+        let found = inode(old)?;
+        if found.is_none() || found == inode(layout.dir())? {
+            return Ok(Self::Nothing);
+        }
+        let other = Layout::at(old)?;
+        if !other.is_ours()? {
+            return Ok(Self::Nothing);
+        }
+        let key = |layout: &Layout| Identity::load(layout).map(|found| found.map(|identity| identity.machine_key));
         // A directory of an earlier version has no machine key.
-        let ca = |layout: &Layout| fs::read_to_string(layout.pki().join("ca.crt")).ok();
-        match key(layout).zip(key(&other)).or_else(|| ca(layout).zip(ca(&other))) {
+        let ca = |layout: &Layout| util::fs::read_to_string(layout.pki().join("ca.crt"));
+        Ok(match key(layout)?.zip(key(&other)?).or(ca(layout)?.zip(ca(&other)?)) {
             Some((ours, theirs)) if ours != theirs => Self::OtherNode,
             _ => Self::Original(other),
+        })
+    }
+}
+
+/// The entries of these directories. A file among them has none.
+fn entries(directories: impl IntoIterator<Item = PathBuf>) -> Result<Vec<util::fs::Entry>> {
+    let mut all = Vec::new();
+    for directory in directories {
+        match util::fs::list(directory) {
+            Err(error) if error.kind() == ErrorKind::NotADirectory => {}
+            listed => all.extend(listed?),
         }
     }
+    Ok(all)
 }
 
 fn remove_kernel_state(former: &Layout) -> Result<()> {
@@ -123,19 +146,20 @@ struct Change<'a> {
 
 impl Change<'_> {
     fn apply(&self, layout: &Layout) -> Result<()> {
-        let pods = layout.kubelet().join("pods");
-        let plugins = entries(&pods).flat_map(|pod| entries(&pod.join("volumes")));
-        let links = plugins.flat_map(|plugin| entries(&plugin)).chain(entries(&layout.dir().join("log/containers")));
-        for link in links {
-            if let Some(target) = fs::read_link(&link).ok().and_then(|target| self.path(&target)) {
+        let pods = entries([layout.kubelet().join("pods")])?;
+        let plugins = entries(pods.into_iter().map(|pod| pod.path.join("volumes")))?;
+        let found = entries(plugins.into_iter().map(|it| it.path).chain([layout.dir().join("log/containers")]))?;
+        for link in found.into_iter().filter(|it| it.kind.is_symlink()).map(|it| it.path) {
+            let target = fs::read_link(&link).with_context(|| format!("read the link {}", link.display()))?;
+            if let Some(target) = self.path(&target) {
                 let relink = fs::remove_file(&link).and_then(|()| std::os::unix::fs::symlink(target, &link));
                 relink.with_context(|| format!("replace the link {}", link.display()))?;
             }
         }
-        for directory in ["containers", "sandboxes"].iter().flat_map(|kind| entries(&layout.runtime().join(kind))) {
-            let file = directory.join("state.json");
+        for directory in entries(["containers", "sandboxes"].map(|kind| layout.runtime().join(kind)))? {
+            let file = directory.path.join("state.json");
             // The runtime removes what has no complete record.
-            let Some(mut state) = fs::read(&file).ok().and_then(|text| serde_json::from_slice(&text).ok()) else {
+            let Some(mut state) = util::fs::read(&file)?.and_then(|text| serde_json::from_slice(&text).ok()) else {
                 continue;
             };
             self.rewrite(&mut state);
@@ -188,10 +212,12 @@ mod tests {
     fn only_a_copy_of_this_directory_is_its_original() {
         let dir = tempfile::tempdir().unwrap();
         let [layout, other] = ["new", "old"].map(|name| Layout::create(&dir.path().join(name)).unwrap());
-        let occupant = |name: &str| Occupant::of(&layout, &dir.path().join(name));
+        let occupant = |name: &str| Occupant::of(&layout, &dir.path().join(name)).unwrap();
         std::os::unix::fs::symlink("new", dir.path().join("link")).unwrap();
         assert!(matches!(occupant("missing"), Occupant::Nothing));
         assert!(matches!(occupant("link"), Occupant::Nothing));
+        std::os::unix::fs::symlink("loop", dir.path().join("loop")).unwrap();
+        assert!(Occupant::of(&layout, &dir.path().join("loop")).is_err());
 
         fs::write(layout.pki().join("ca.crt"), "ours").unwrap();
         fs::write(other.pki().join("ca.crt"), "theirs").unwrap();

@@ -47,7 +47,9 @@ pub(crate) fn role(machine: &Machine) -> NetworkRole {
 /// Prints a warning for each setting that the cluster's Pod network overrides, and returns the lines for `cox status`.
 #[must_use]
 pub fn warn(layout: &Layout, machine: &Machine, args: &NodeArgs, progress: &Progress) -> Vec<String> {
-    let lines = startup::network_plugin::without_effect(args, machine.plugin.is_cluster_wide, layout.is_agent());
+    // This only affects the warnings.
+    let is_agent = layout.is_agent().unwrap_or(false);
+    let lines = startup::network_plugin::without_effect(args, machine.plugin.is_cluster_wide, is_agent);
     for line in &lines {
         progress.reached(&format!("warning: {line}"));
     }
@@ -63,7 +65,10 @@ pub fn warn(layout: &Layout, machine: &Machine, args: &NodeArgs, progress: &Prog
 /// Warns if the node leaves its routes to a plugin, but does not wait for that.
 pub(crate) fn warn_if_not_awaited(layout: &Layout, machine: &Machine) {
     let Some(directory) = &machine.cni_conf_dir else { return };
-    if !machine.routes_pods && !machine.plugin.is_awaited() && !cni::has_configuration(directory, &layout.runtime()) {
+    if !machine.routes_pods
+        && !machine.plugin.is_awaited()
+        && matches!(cni::has_configuration(directory, &layout.runtime()), Ok(false))
+    {
         startup::start::warn(
             "there is no CNI configuration yet, so Pods start on the built-in network and stay there; \
              pass --pod-network cni to have them wait for the plugin",
@@ -148,7 +153,7 @@ async fn prepare_bridge(conf_dir: PathBuf, problems: Problems, stop: Cancellatio
 /// Blocks.
 fn filter_bridges() -> Result<()> {
     let sysctls = Path::new(BRIDGE_SYSCTLS);
-    if !sysctls.exists() {
+    if !util::fs::exists(sysctls)? {
         // The kernel never loads this module by itself.
         let output = Command::new("modprobe").arg("br_netfilter").output().context("run modprobe br_netfilter")?;
         ensure!(output.status.success(), "load br_netfilter: {}", String::from_utf8_lossy(&output.stderr).trim());
@@ -182,8 +187,9 @@ pub fn report(
         ));
     }
     // Just after a switch, the Node may still have the Ready condition of the previous process.
-    let empty_dir =
-        conf_dir.filter(|directory| machine.plugin.is_awaited() && !cni::has_configuration(directory, &root));
+    let empty_dir = conf_dir.filter(|directory| {
+        machine.plugin.is_awaited() && matches!(cni::has_configuration(directory, &root), Ok(false))
+    });
     let cause = match (started, &empty_dir) {
         (Started::WaitingForPlugin(cause), _) => cause,
         (Started::Ready, Some(directory)) => format!("no network configuration in {}", directory.display()),
@@ -194,7 +200,8 @@ pub fn report(
     problems.set(SOURCE, [format!("{message}; hint: install a CNI plugin, such as Flannel, Cilium or Calico")]);
     let client = client.clone();
     client::spawn(async move {
-        while empty_dir.as_ref().is_some_and(|directory| !cni::has_configuration(directory, &root)) {
+        while empty_dir.as_ref().is_some_and(|directory| !matches!(cni::has_configuration(directory, &root), Ok(true)))
+        {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         while registration::started(client.clone(), &name, false).await.is_err() {}

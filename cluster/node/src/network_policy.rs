@@ -57,17 +57,28 @@ fn pod_network(layout: &Layout, machine: &Machine) -> Arc<dyn Fn() -> PodNetwork
         return Arc::new(|| PodNetwork::External);
     };
     if !plugin.routes_pods() {
-        let has_plugin = move || cni::has_configuration(&directory, &root);
-        return Arc::new(move || if has_plugin() { PodNetwork::Cni } else { PodNetwork::BuiltIn });
+        return Arc::new(move || match cni::has_configuration(&directory, &root) {
+            Ok(true) => PodNetwork::Cni,
+            Ok(false) => PodNetwork::BuiltIn,
+            Err(error) => PodNetwork::Unknown(error.to_string()),
+        });
     }
     // Installers overwrite their file in place, which must not lift the rules for a moment.
-    let last = Mutex::new(if plugin.is_awaited() { PodNetwork::Delegated } else { PodNetwork::External });
+    let last = Mutex::new(None);
     Arc::new(move || {
         let mut last = last.lock();
-        if let Some(main) = cni::main_plugin(&directory) {
-            *last = of_plugin(main, plugin.is_cluster_wide);
+        let mut main = cni::main_plugin(&directory);
+        if main.is_none() && last.is_none() {
+            // A failed read gives no plugin either, and must not lift the rules of an earlier process.
+            match cni::has_configuration(&directory, &root) {
+                Ok(_) => main = cni::main_plugin(&directory),
+                Err(error) => return PodNetwork::Unknown(error.to_string()),
+            }
         }
-        last.clone()
+        if let Some(main) = main {
+            *last = Some(of_plugin(main, plugin.is_cluster_wide));
+        }
+        last.clone().unwrap_or(if plugin.is_awaited() { PodNetwork::Delegated } else { PodNetwork::External })
     })
 }
 

@@ -15,7 +15,21 @@ pub fn problems_dir(layout: &Layout) -> PathBuf {
 pub fn problems(layout: &Layout, machine: &Machine, clients: &Clients) -> kube_proxy::Problems {
     static CLEARED: std::sync::Once = std::sync::Once::new();
     let dir = problems_dir(layout);
-    // The directory exists only if there were problems.
-    CLEARED.call_once(|| _ = std::fs::remove_dir_all(&dir));
+    CLEARED.call_once(|| {
+        if let Err(error) = util::fs::remove_dir_all(&dir) {
+            tracing::warn!(%error, "`cox status` may show the problems of an earlier process");
+        }
+    });
     kube_proxy::Problems::new(dir, &machine.name, clients("system:kube-proxy"))
+}
+
+/// Shows the machine's failed background work in `cox status` and as events. It needs a tokio runtime.
+pub(crate) fn publish_failures(layout: &Layout, machine: &Machine, clients: &Clients) {
+    let problems = problems(layout, machine, clients).with_reason("NodeProblem");
+    let runtime = tokio::runtime::Handle::current();
+    machine.failures.publish_to(move |lines| {
+        // Plain threads report failures too.
+        let _entered = runtime.enter();
+        problems.set("failures", lines);
+    });
 }

@@ -30,9 +30,9 @@ const SOURCE: &str = "readiness";
 
 /// Fails with the cause if the running server has reported that its node is late.
 pub fn require_not_late(layout: &Layout) -> Result<()> {
-    match std::fs::read_to_string(problems::problems_dir(layout).join(SOURCE)) {
-        Ok(problem) => Err(anyhow!("{problem}\n{}", hint(layout))),
-        Err(_) => Ok(()),
+    match util::fs::read_to_string(problems::problems_dir(layout).join(SOURCE))? {
+        Some(problem) => Err(anyhow!("{problem}\n{}", hint(layout))),
+        None => Ok(()),
     }
 }
 

@@ -26,8 +26,8 @@ pub async fn needed(claim: &mut Claim, client: &Client, args: &NodeArgs, ip: IpA
 /// `resume` is a [`startup::start::resume_value`]. Without one, the new process reads its settings again.
 pub fn now(reason: &str, lock: &Lock, resume: Option<String>) -> anyhow::Error {
     tracing::warn!("{reason}; restarting");
-    // The file's own path keeps the process name. The link works even if the file was replaced or deleted.
-    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    // The file's own path keeps the process name. The link works even if the file is gone or unreadable.
+    let program = std::env::current_exe().ok().filter(|path| util::fs::exists(path).unwrap_or(false));
     let mut command = Command::new(program.unwrap_or_else(|| PathBuf::from("/proc/self/exe")));
     let mut args = std::env::args_os();
     command.arg0(args.next().unwrap_or_default()).args(args).envs(resume.map(|value| (RESUME_VARIABLE, value)));

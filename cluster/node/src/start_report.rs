@@ -33,6 +33,9 @@ pub fn fatal_problems(layout: &Layout) -> Vec<String> {
 }
 
 fn recorded(layout: &Layout, sources: &[&str]) -> Vec<String> {
-    let texts = sources.iter().filter_map(|source| std::fs::read_to_string(problems_dir(layout).join(source)).ok());
+    let unreadable = |error| Some(format!("cannot read the node's recorded problems: {error}"));
+    let texts = sources
+        .iter()
+        .filter_map(|source| util::fs::read_to_string(problems_dir(layout).join(source)).unwrap_or_else(unreadable));
     texts.flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>()).collect()
 }

@@ -82,9 +82,9 @@ pub fn server_connector(pki: &Path) -> Result<volume_transfer::node::TlsConnecto
 }
 
 /// The images that were built or loaded on this node, as recorded. Those that need credentials are not among them.
-pub fn own_images(image_root: &Path) -> Vec<Spec> {
-    let records = LocalTags::new(image_root).all().into_iter();
-    records.filter(|it| !matches!(it.scope, Scope::Private | Scope::Removed)).map(|it| it.spec).collect()
+pub fn own_images(image_root: &Path) -> std::io::Result<Vec<Spec>> {
+    let records = LocalTags::new(image_root).all()?.into_iter();
+    Ok(records.filter(|it| !matches!(it.scope, Scope::Private | Scope::Removed)).map(|it| it.spec).collect())
 }
 
 /// The response to the operation `images`.
@@ -104,12 +104,21 @@ async fn images(kubelet: &Inspector, request: Request, channel: Arc<Channel>) ->
     let Some(root) = kubelet.config().sharing.as_ref().map(|it| it.image_root.clone()) else {
         return Ok(json!({}));
     };
-    let mut copies = kubelet.shared_images();
+    let copies = kubelet.shared_images();
     in_thread(Box::new(move || {
-        let (store, mut own) = (Store::open(&root, Vec::new())?, own_images(&root));
-        let is_present = |spec: &Spec| matches!(store.find(&spec.tag), Ok(Some((id, _))) if id == spec.image_id);
-        own.retain(is_present);
-        copies.retain(|copy| is_present(copy) && !own.iter().any(|spec| spec.tag == copy.tag));
+        let store = Store::open(&root, Vec::new())?;
+        // An image that cannot be looked up must not pass for one that is gone, or a backup would leave it out.
+        let present = |specs: Vec<Spec>| -> Result<Vec<Spec>> {
+            let mut found = Vec::new();
+            for spec in specs {
+                if store.find(&spec.tag)?.is_some_and(|(id, _)| id == spec.image_id) {
+                    found.push(spec);
+                }
+            }
+            Ok(found)
+        };
+        let (own, mut copies) = (present(own_images(&root)?)?, present(copies)?);
+        copies.retain(|copy| !own.iter().any(|spec| spec.tag == copy.tag));
         let can_send = |tag: &str| own.iter().chain(&copies).any(|spec| spec.tag == tag);
         if request.route == "images" {
             // Such as those from before images were recorded, and tags of images that need credentials.

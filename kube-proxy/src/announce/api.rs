@@ -50,9 +50,6 @@ impl Candidate {
     /// Takes part until `stop` is cancelled, and then hands the address over. Failures are reported in the state, and
     /// retried. It makes short blocking calls and must not be delayed, so it needs a thread of its own.
     pub async fn run(mut self, stop: CancellationToken) {
-        if self.address.is_ipv6() {
-            crate::node::enable_ipv6_forwarding();
-        }
         while !stop.is_cancelled() {
             let ended = Box::pin(self.take_part(&stop)).await;
             let error = ended.and(remove(&self.cluster_id).await).err();
@@ -63,6 +60,9 @@ impl Candidate {
     }
 
     async fn take_part(&mut self, stop: &CancellationToken) -> Result<()> {
+        if self.address.is_ipv6() {
+            crate::node::enable_ipv6_forwarding()?;
+        }
         remove(&self.cluster_id).await?;
         let mut task = Task::open(Scope::api(&self.cluster_id), &self.node_name, self.recorder.clone())?;
         task.translation = Some(Translation::open(&task.scope, self.address, self.server)?);

@@ -27,7 +27,15 @@ pub struct Kernel {
 
 /// Whether this node may hold addresses. It costs one system call.
 pub fn is_in_use(scope: &Scope) -> bool {
-    if_nametoindex(scope.link.as_str()).is_ok()
+    !matches!(link_index(&scope.link), Ok(None))
+}
+
+/// `None` if there is no such link. The lookup opens a socket, so it can fail for other reasons.
+fn link_index(link: &str) -> Result<Option<u32>> {
+    match if_nametoindex(link) {
+        Err(nix::errno::Errno::ENODEV) => Ok(None),
+        found => found.map(Some).with_context(|| format!("look up link {link}")),
+    }
 }
 
 fn unless_gone(result: Result<(), rtnetlink::Error>) -> Result<(), rtnetlink::Error> {
@@ -81,14 +89,14 @@ impl Kernel {
         Ok(Self { handle, link: scope.link.clone(), _driver: driver })
     }
 
-    fn index(&self) -> Option<u32> {
-        if_nametoindex(self.link.as_str()).ok()
+    fn index(&self) -> Result<Option<u32>> {
+        link_index(&self.link)
     }
 
     /// The addresses that this node holds.
     pub async fn held(&self) -> Result<BTreeSet<IpAddr>> {
         let mut found = BTreeSet::new();
-        let Some(index) = self.index() else { return Ok(found) };
+        let Some(index) = self.index()? else { return Ok(found) };
         for all in [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()] {
             let mut routes = Box::pin(self.handle.route().get(all).execute());
             while let Some(route) = routes.try_next().await.context("list routes")? {
@@ -109,11 +117,11 @@ impl Kernel {
 
     /// Starts responding for the address, or restores what a link reset or a network manager has removed.
     pub async fn hold(&self, address: IpAddr, subnet: &Subnet, is_isolated: bool) -> Result<()> {
-        if self.index().is_none() {
+        if self.index()?.is_none() {
             let link = LinkBridge::new(&self.link).arp(false).up().build();
             self.handle.link().add(link).execute().await.with_context(|| format!("create link {}", self.link))?;
         }
-        let index = self.index().with_context(|| format!("link {} is missing", self.link))?;
+        let index = self.index()?.with_context(|| format!("link {} is missing", self.link))?;
         if address.is_ipv6() {
             prepare_ipv6(&self.link, &subnet.link)?;
         }
@@ -132,7 +140,7 @@ impl Kernel {
 
     /// Stops responding for the address. The link goes with the last one.
     pub async fn release(&self, address: IpAddr) -> Result<()> {
-        let Some(index) = self.index() else { return Ok(()) };
+        let Some(index) = self.index()? else { return Ok(()) };
         let entries = self.handle.neighbours().get().proxies().execute();
         let entries: Vec<_> = entries.try_collect().await.context("list proxy entries")?;
         let destination = NeighbourAttribute::Destination(match address {
@@ -148,7 +156,7 @@ impl Kernel {
     }
 
     pub async fn remove_unused_link(&self) -> Result<()> {
-        match self.index() {
+        match self.index()? {
             Some(index) if self.held().await?.is_empty() => unless_gone(self.handle.link().del(index).execute().await)
                 .with_context(|| format!("delete link {}", self.link)),
             _ => Ok(()),

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, OnceCell};
 
 use super::cache::{Cache, Key};
 use super::hop;
-use super::resolv_conf::{LOCAL_SERVER, name_servers};
+use super::resolv_conf::{LOCAL_SERVER, is_failed_read, name_servers};
 pub use super::upstream::Transport;
 use super::upstream::{Health, TIMEOUT, Upstream};
 use crate::Problems;
@@ -133,7 +133,11 @@ impl Forwarder {
         if servers.checked.is_some_and(|checked| checked.elapsed() < RECHECK) {
             return servers.list.clone();
         }
-        let mut listed = name_servers(&self.resolv_conf, &self.own).unwrap_or_default();
+        let mut listed = match name_servers(&self.resolv_conf, &self.own) {
+            // The servers stay, and the next query reads the file again.
+            Err(error) if is_failed_read(&error) && !servers.list.is_empty() => return servers.list.clone(),
+            listed => listed.unwrap_or_default(),
+        };
         // An empty file may be in the middle of being rewritten, so the next query reads it again.
         servers.checked = (!listed.is_empty()).then(Instant::now);
         if listed.is_empty() {

@@ -26,6 +26,11 @@ pub fn name_servers(path: &Path, own: &[IpAddr]) -> io::Result<Vec<SocketAddr>> 
     Ok(parse(&String::from_utf8_lossy(&bytes), own, |link| nix::net::if_::if_nametoindex(link).ok()))
 }
 
+/// Whether an error of [`name_servers`] leaves it open what the file lists.
+pub fn is_failed_read(error: &io::Error) -> bool {
+    error.raw_os_error().is_some() && error.kind() != io::ErrorKind::NotFound
+}
+
 fn parse(text: &str, own: &[IpAddr], link_index: impl Fn(&str) -> Option<u32>) -> Vec<SocketAddr> {
     let mut servers = Vec::new();
     for line in text.lines() {

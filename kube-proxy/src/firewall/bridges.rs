@@ -94,7 +94,7 @@ impl Rules {
         // firewalld itself accepts responses and translated connections.
         let source = format!("<source ipset=\"{}\"/>", self.name);
         let policy = firewalld::described_policy(&self.name, self.ip, DESCRIPTION, &[source]);
-        let is_saved = set_file.exists() && firewalld::has_text(&policy_file, &policy);
+        let is_saved = util::fs::exists(&set_file)? && firewalld::has_text(&policy_file, &policy);
         if !is_saved || (!self.has_policy(table) && !self.has_reloaded) {
             program::run(PROGRAM, &["--state"])?;
             firewalld::save(&set_file, &set)?;

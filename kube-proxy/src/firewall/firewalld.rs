@@ -137,15 +137,16 @@ impl Firewalld {
             sets.extend(config.ranges.iter().map(members));
             policies.push((policy_path(&names.pods), pods_policy(config, &names, zone)));
         }
-        let is_saved = sets.iter().all(|set| ipset_file(set.name).exists())
-            && policies.iter().all(|(file, text)| has_text(file, text));
+        let has_file = sets.iter().map(|set| util::fs::exists(ipset_file(set.name)));
+        let has_file = has_file.collect::<io::Result<Vec<bool>>>()?;
+        let is_saved = !has_file.contains(&false) && policies.iter().all(|(file, text)| has_text(file, text));
         let is_loaded = has_policies(table, &config.cluster_id);
         let reloads = self.needs_reload || !is_saved || (!is_loaded && !self.has_reloaded);
         if reloads {
             program::run(PROGRAM, &["--state"])?;
             self.needs_reload = true;
         }
-        for set in sets.iter().filter(|set| nodes.is_some() || !ipset_file(set.name).exists()) {
+        for (set, _) in sets.iter().zip(has_file).filter(|(_, has_file)| nodes.is_some() || !has_file) {
             save(&ipset_file(set.name), &set.text(nodes))?;
         }
         if reloads {
@@ -185,7 +186,14 @@ pub fn uninstall(cluster_id: &str, table: Option<&Table>) -> Result<()> {
 
 /// Removes configuration files, the last one first, and reloads firewalld if it may have loaded them.
 pub fn remove_files(files: impl IntoIterator<Item = PathBuf>, is_loaded: bool) -> Result<()> {
-    let saved: Vec<PathBuf> = files.into_iter().filter(|file| file.exists()).collect();
+    let mut saved = Vec::new();
+    for file in files {
+        match util::fs::exists(&file) {
+            // Only root can look into firewalld's directory, and only root can have written there.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+            exists => saved.extend(exists?.then_some(file)),
+        }
+    }
     for file in saved.iter().rev() {
         fs::remove_file(file).with_context(|| format!("remove {}", file.display()))?;
     }
@@ -208,7 +216,7 @@ pub fn save(file: &Path, text: &str) -> Result<()> {
     }
     let write = || -> io::Result<()> {
         let draft = file.with_extension("tmp");
-        file.parent().map_or(Ok(()), fs::create_dir_all)?;
+        file.parent().map_or(Ok(()), util::fs::create_dir_all)?;
         Replace::with_umask(Temporary::Reused(draft), Durability::File).write(file, text.as_bytes())
     };
     write().with_context(|| format!("write {}", file.display()))

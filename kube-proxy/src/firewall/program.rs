@@ -11,7 +11,8 @@ const SYSTEM_DIRS: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"];
 pub fn find(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs = std::env::split_paths(&path).chain(SYSTEM_DIRS.map(PathBuf::from));
-    dirs.filter(|dir| dir.is_absolute()).map(|dir| dir.join(name)).find(|file| file.is_file())
+    // As in a shell, a directory that cannot be searched is skipped. `run` then fails.
+    dirs.filter(|dir| dir.is_absolute()).map(|dir| dir.join(name)).find(|file| util::fs::is_file(file).unwrap_or(false))
 }
 
 /// Returns the program's standard output. Blocks until it exits.

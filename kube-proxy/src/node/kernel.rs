@@ -112,7 +112,13 @@ impl Kernel {
     /// `None` if there is no route.
     async fn route_to(&self, ip: IpAddr) -> anyhow::Result<Option<RouteMessage>> {
         let request = RouteMessageBuilder::<IpAddr>::new().destination_prefix(ip, host_prefix(ip))?.build();
-        Ok(Box::pin(self.handle.route().get(request).execute()).try_next().await.ok().flatten())
+        match Box::pin(self.handle.route().get(request).execute()).try_next().await {
+            Err(error) if matches!(errno(&error), None | Some(libc::ENOMEM | libc::ENOBUFS | libc::EIO)) => {
+                Err(anyhow::Error::new(error).context(format!("look up the route to {ip}")))
+            }
+            // The kernel has an error for each kind of unusable route.
+            found => Ok(found.ok().flatten()),
+        }
     }
 
     async fn link_mtu(&self, index: u32) -> u32 {

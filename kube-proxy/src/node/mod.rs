@@ -77,7 +77,7 @@ pub(crate) async fn run_sharing(
     mut down: Option<Tracker>,
     cancel: CancellationToken,
 ) -> anyhow::Result<()> {
-    sysctl::apply(&config);
+    sysctl::apply(&config)?;
     let mut reconciler = Reconciler::open(&config)?;
     let mut events = Watch::new(Api::<ApiNode>::all(client), selecting(""));
     let mut listing = Listing::default();

@@ -28,37 +28,40 @@ const TIMEOUTS: [Timeout; 2] = [
 ];
 
 /// Sets what is not yet so. What the machine does not let us set is logged: it may be right from outside.
-pub fn apply(config: &Config) {
+pub fn apply(config: &Config) -> std::io::Result<()> {
     let v6 = config.pod_cidrs.iter().any(|cidr| !cidr.addr().is_ipv4());
     at_least("net/ipv4/ip_forward", 1);
     if v6 {
-        enable_ipv6_forwarding();
+        enable_ipv6_forwarding()?;
     }
     // A Pod that reaches itself through a Service would be told of a shorter way that does not exist.
     set("net/ipv4/conf/all/send_redirects", "0");
     set("net/ipv4/conf/default/send_redirects", "0");
+    Ok(())
 }
 
-/// Turns on IPv6 forwarding, and keeps the addresses and routes that the host has from router advertisements. Failures
-/// are only logged.
-pub fn enable_ipv6_forwarding() {
-    forward_ipv6(Path::new("/proc/sys/net/ipv6/conf"));
+/// Turns on IPv6 forwarding, and keeps the addresses and routes that the host has from router advertisements. A failed
+/// write is only logged. If the links' settings cannot be read, it fails and forwarding stays off.
+pub fn enable_ipv6_forwarding() -> std::io::Result<()> {
+    forward_ipv6(Path::new("/proc/sys/net/ipv6/conf"))
 }
 
-fn forward_ipv6(conf: &Path) {
+fn forward_ipv6(conf: &Path) -> std::io::Result<()> {
     if read(&conf.join("all/forwarding")).is_some_and(|forwards| forwards > 0) {
-        return;
+        return Ok(());
     }
     // With `accept_ra=1`, forwarding drops a link's default route at once and ignores further advertisements. `default`
     // covers links that appear later. Ours lead to containers, which must not configure the host.
-    for link in std::fs::read_dir(conf).into_iter().flatten().flatten() {
-        let (accepts, name) = (link.path().join("accept_ra"), link.file_name());
-        let is_host = read(&accepts) == Some(1) && read(&link.path().join("forwarding")) == Some(0);
+    let is = |path: &Path, value| util::fs::read_to_string(path).map(|it| it.is_some_and(|it| it.trim() == value));
+    for link in util::fs::list(conf)? {
+        let (accepts, name) = (link.path.join("accept_ra"), link.name);
+        let is_host = is(&accepts, "1")? && is(&link.path.join("forwarding"), "0")?;
         if is_host && name != "all" && !name.as_encoded_bytes().starts_with(b"cox") {
             write(&accepts, "2");
         }
     }
     write(&conf.join("all/forwarding"), "1");
+    Ok(())
 }
 
 /// Lets the kernel remember enough connections. To be called when there are rules that ask for it to remember any: the
@@ -143,7 +146,7 @@ mod tests {
             fs::write(conf.join(name).join("forwarding"), forwarding.to_string()).unwrap();
             fs::write(conf.join(name).join("accept_ra"), before.to_string()).unwrap();
         }
-        forward_ipv6(&conf);
+        forward_ipv6(&conf).unwrap();
         for (name, _, _, after) in links {
             assert_eq!(read(&conf.join(name).join("accept_ra")), Some(after), "{name}");
         }

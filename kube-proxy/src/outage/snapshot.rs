@@ -51,7 +51,7 @@ impl Snapshot {
 
     /// Not synced to disk: a reboot removes the rules that the file describes.
     pub fn write(&self, path: &Path) -> io::Result<()> {
-        path.parent().map(std::fs::create_dir_all).transpose()?;
+        path.parent().map(util::fs::create_dir_all).transpose()?;
         let draft = Temporary::Reused(path.with_extension("tmp"));
         Replace::private(draft, Durability::Unsynced).write(path, &serde_json::to_vec(self)?)
     }

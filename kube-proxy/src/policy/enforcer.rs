@@ -30,6 +30,16 @@ const MIN_INTERVAL: Duration = Duration::from_millis(5);
 const RETRY: Duration = Duration::from_secs(1);
 /// Deleting connections reads the whole conntrack table, so released addresses are collected for this long.
 const CLEANUP_DELAY: Duration = Duration::from_secs(1);
+/// The errors of a kernel that lacks nftables, or does not let this process use it.
+const NO_NFTABLES: [i32; 7] = [
+    libc::EPROTONOSUPPORT,
+    libc::EAFNOSUPPORT,
+    libc::EOPNOTSUPP,
+    libc::EINVAL,
+    libc::ENOENT,
+    libc::EPERM,
+    libc::EACCES,
+];
 
 /// Enforces policies until cancelled. The rules stay afterwards, and the next run changes nothing until it has listed
 /// everything that they depend on.
@@ -56,9 +66,12 @@ pub fn run(gate: Gate, cancel: CancellationToken) -> BoxFuture<'static, anyhow::
 
 async fn look_up_table(cluster_id: &str) -> anyhow::Result<Table> {
     let table = apply::table(cluster_id);
-    // A kernel without nftables has no table. It is reported when a policy needs one.
-    let lookup = move || Connection::open().and_then(|mut nft| nft.has_table(&table)).unwrap_or(false);
-    let exists = task::spawn_blocking(lookup).await.context("look up the NetworkPolicy table")?;
+    let lookup = move || match Connection::open().and_then(|mut nft| nft.has_table(&table)) {
+        // A kernel without nftables has no table. It is reported when a policy needs one.
+        Err(error) if error.errno().is_some_and(|errno| NO_NFTABLES.contains(&errno)) => Ok(false),
+        result => result,
+    };
+    let exists = task::spawn_blocking(lookup).await?.context("look up the NetworkPolicy table")?;
     Ok(if exists { Table::Inherited } else { Table::Absent })
 }
 
@@ -107,6 +120,8 @@ struct Enforcer<'a> {
     has_other_plugin: bool,
     /// Whether policies exist, and any Pod can be on the built-in network.
     should_enforce: bool,
+    /// Why it is unknown what connects the Pods. `should_enforce` then keeps its last value.
+    unknown_network: Option<String>,
     /// Why the last attempt to change the table failed.
     failure: Option<String>,
     not_before: Instant,
@@ -133,6 +148,7 @@ impl<'a> Enforcer<'a> {
             unpublished: Vec::new(),
             has_other_plugin: false,
             should_enforce: false,
+            unknown_network: None,
             failure: None,
             not_before: Instant::now(),
             cleanup_at: None,
@@ -143,6 +159,7 @@ impl<'a> Enforcer<'a> {
     async fn drive(mut self, requests: &mut mpsc::Receiver<Request>, cancel: &CancellationToken) -> anyhow::Result<()> {
         loop {
             let wake_at = if self.has_work() { Some(self.not_before) } else { self.cleanup_at };
+            let wake_at = wake_at.or_else(|| self.unknown_network.as_ref().map(|_| Instant::now() + RETRY));
             tokio::select! {
                 () = cancel.cancelled() => return Ok(()),
                 Some(request) = requests.recv() => self.take_request(request),
@@ -185,7 +202,12 @@ impl<'a> Enforcer<'a> {
     fn select_watches(&mut self) {
         let network = self.cluster.has_policies().then(&*self.shared.config.pod_network);
         self.has_other_plugin = matches!(network, Some(PodNetwork::Cni | PodNetwork::External));
+        self.unknown_network = None;
         self.should_enforce = match network {
+            Some(PodNetwork::Unknown(cause)) => {
+                self.unknown_network = Some(cause);
+                self.should_enforce
+            }
             Some(PodNetwork::BuiltIn) => true,
             Some(PodNetwork::Cni) => apply::has_pod_links(&self.settings.cluster_id),
             Some(PodNetwork::Bridge(name)) => {
@@ -213,7 +235,7 @@ impl<'a> Enforcer<'a> {
             return false;
         }
         if !self.should_enforce {
-            return !matches!(self.table, Table::Absent) || self.failure.is_some();
+            return self.unknown_network.is_none() && (!matches!(self.table, Table::Absent) || self.failure.is_some());
         }
         let is_current = matches!(&self.table, Table::Managed(managed) if managed.is_current);
         self.watches.has_all_peers() && (!is_current || self.cluster.is_dirty())
@@ -223,6 +245,7 @@ impl<'a> Enforcer<'a> {
         let result = match (self.should_enforce, self.watches.has_all_peers()) {
             (true, true) => self.commit().await?,
             (true, false) => Ok(()),
+            (false, _) if self.unknown_network.is_some() => Ok(()),
             (false, _) => self.remove().await,
         };
         self.failure = result.err().map(|error| client::error::message(&*error));
@@ -282,7 +305,9 @@ impl<'a> Enforcer<'a> {
     fn report(&self) {
         let config = &self.shared.config;
         let node = &config.node_name;
-        let problem = if self.has_other_plugin {
+        let problem = if let Some(cause) = &self.unknown_network {
+            Some(format!("cannot tell which network plugin must enforce NetworkPolicies on node {node}: {cause}"))
+        } else if self.has_other_plugin {
             Some(format!(
                 "cox does not enforce NetworkPolicies on node {node}: it does not connect new Pods there; \
                  hint: make sure that your network plugin enforces them, then pass --disable network-policy"
@@ -340,6 +365,10 @@ impl<'a> Enforcer<'a> {
             Listed::Unavailable if request.origin == Origin::Static => return Some(Ok(())),
             // After a reboot there are no rules, so even a Pod that has run here before would not be isolated.
             _ => return None,
+        }
+        if let Some(cause) = self.unknown_network.as_ref().filter(|_| !self.should_enforce) {
+            let refusal = format!("cannot tell which network plugin must enforce NetworkPolicies: {cause}");
+            return Some(if request.origin == Origin::Static { Ok(()) } else { Err(refusal) });
         }
         let is_selected = self.should_enforce && self.cluster.policies_of(&request.pod).next().is_some();
         if let Some(failure) = &self.failure {

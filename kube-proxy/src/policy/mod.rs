@@ -47,12 +47,14 @@ pub enum PodNetwork {
     Bridge(String),
     /// A plugin that enforces policies connects all Pods, or none does yet.
     Delegated,
+    /// The CNI configuration cannot be read, for this reason. No rules are removed until it can.
+    Unknown(String),
 }
 
 impl PodNetwork {
-    /// Whether the policies of new Pods are enforced here.
+    /// Whether the policies of new Pods are enforced here, or may be.
     fn is_enforced(&self) -> bool {
-        matches!(self, Self::BuiltIn | Self::Bridge(_))
+        matches!(self, Self::BuiltIn | Self::Bridge(_) | Self::Unknown(_))
     }
 }
 

@@ -75,6 +75,19 @@ async fn after_a_reboot_only_a_static_pod_starts_before_the_policies_are_known()
 }
 
 #[tokio::test]
+async fn an_unreadable_cni_directory_lifts_no_rules_and_admits_only_static_pods() {
+    let Gate(known) = gate();
+    let pod_network = Arc::new(|| PodNetwork::Unknown("I/O error".to_owned()));
+    let gate = Gate::new(Config { pod_network, ..known.config.clone() }, known.client.clone());
+    let mut enforcer = Enforcer::new(&gate.0, Table::Inherited);
+    list_policies(&mut enforcer);
+    assert!(!enforcer.has_work() && !enforcer.has_other_plugin);
+    let outcome = |origin| enforcer.outcome(&request("web", origin, Listed::Unavailable)).unwrap();
+    assert!(outcome(Origin::Recreated).unwrap_err().ends_with("I/O error"));
+    assert_eq!(outcome(Origin::Static), Ok(()));
+}
+
+#[tokio::test]
 async fn a_reused_address_is_held_back_only_if_outdated_rules_exist() {
     let gate = gate();
     for (table, other_starts) in [(Table::Absent, true), (Table::Inherited, false)] {
