@@ -1,8 +1,8 @@
 //! Writes events as lines, to a file that is rotated by size or to standard output.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -90,7 +90,7 @@ impl LogFile {
             (Some(open), Ok(metadata)) if open.1 == identity(&metadata) => (open, metadata),
             _ => {
                 if let Some(directory) = self.path.parent() {
-                    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+                    util::fs::create_dir_all_with_mode(directory, 0o700)?;
                 }
                 let file = File::options().append(true).create(true).mode(0o600).open(&self.path)?;
                 let metadata = file.metadata()?;

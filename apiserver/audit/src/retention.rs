@@ -59,7 +59,7 @@ fn plan(log: &Path, names: Vec<String>, rotation: Rotation, now: Timestamp) -> V
 /// Removes the expired backups of `log`, and compresses the others if that is configured.
 pub(crate) fn apply(log: &Path, rotation: Rotation, now: Timestamp) -> io::Result<()> {
     let directory = log.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-    let names = fs::read_dir(directory)?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let names = util::fs::list(directory)?.into_iter().filter_map(|entry| entry.name.into_string().ok());
     for action in plan(log, names.collect(), rotation, now) {
         match action {
             Action::Remove(name) => fs::remove_file(directory.join(name))?,

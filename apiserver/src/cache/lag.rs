@@ -16,7 +16,7 @@ pub fn for_tests(stream: WatchStream) -> WatchStream {
     let hold = move |batch| {
         let file = PathBuf::from(&file);
         async move {
-            while file.exists() {
+            while util::fs::exists(&file).unwrap_or(true) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             batch

@@ -20,12 +20,13 @@ mod tests;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Seek as _, SeekFrom};
 use std::ops::{ControlFlow, RangeInclusive};
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -162,11 +163,19 @@ struct Encoded {
     last: i64,
 }
 
+/// Whether the process or the machine lacked descriptors or memory, which says nothing about the file.
+pub fn is_shortage(error: &io::Error) -> bool {
+    use nix::errno::Errno;
+    matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM))
+}
+
 /// A directory of history. Only one `Archive` may use a directory at a time.
 pub struct Archive {
     dir: PathBuf,
     options: Options,
     index: Mutex<Index>,
+    /// Whether the index has the files of earlier processes. Until then, a new file could replace one of them.
+    is_indexed: AtomicBool,
     problems: Arc<Problems>,
 }
 
@@ -177,29 +186,44 @@ impl Archive {
             dir: dir.to_owned(),
             options,
             index: Mutex::default(),
+            is_indexed: AtomicBool::new(false),
             problems: Problems::register(dir, options.min_free),
         };
-        let mut ids: Vec<u64> = Vec::new();
-        match fs::read_dir(dir) {
-            Ok(files) => ids.extend(files.flatten().filter_map(|file| segment_id(file.file_name().to_str()?))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => archive.problems.set_write_error(Some(&Error::Write(error))),
+        if let Err(error) = archive.build_index() {
+            archive.problems.set_write_error(Some(&Error::Write(error)));
         }
+        Arc::new(archive)
+    }
+
+    /// Indexes the directory, unless that has been done. After an error, the index is still empty.
+    fn build_index(&self) -> io::Result<()> {
+        let mut index = self.index.lock();
+        if self.is_indexed.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let files = util::fs::list(&self.dir)?;
+        let mut ids: Vec<u64> = files.iter().filter_map(|file| segment_id(file.name.to_str()?)).collect();
         ids.sort_unstable();
         // Only a crash leaves this file.
-        let _ = fs::remove_file(dir.join(pack::TEMPORARY));
-        let mut index = archive.index.lock();
+        let _ = fs::remove_file(self.dir.join(pack::TEMPORARY));
+        let mut segments = Vec::new();
         for id in ids {
-            let written = File::open(archive.path(id)).and_then(|file| tail::nonzero_length(&file));
-            if written.is_ok_and(|length| length == 0) && archive.remove_files(id).is_ok() {
+            let written = File::open(self.path(id)).and_then(|file| tail::nonzero_length(&file));
+            if written.is_ok_and(|length| length == 0) && self.remove_files(id).is_ok() {
                 continue;
             }
-            let (partition, segment) = archive.recover(id).unwrap_or_else(|error| archive.unreadable(id, &error));
+            segments.push(match self.recover(id) {
+                Ok(found) => found,
+                Err(error) if is_shortage(&error) => return Err(error),
+                Err(error) => self.unreadable(id, &error),
+            });
+        }
+        for (partition, segment) in segments {
             index.put(&partition, segment);
         }
-        archive.enforce_cap(&mut index);
-        drop(index);
-        Arc::new(archive)
+        self.is_indexed.store(true, Ordering::Relaxed);
+        self.enforce_cap(&mut index);
+        Ok(())
     }
 
     /// Appends a record to a partition, and removes the oldest segments of the largest partitions to stay under the
@@ -263,6 +287,8 @@ impl Archive {
     /// Removes the segments whose records are all older than the retention. A segment spans up to a seventh of the
     /// retention, so a record can stay that much longer. A pack stays until all its segments have expired.
     pub fn expire(&self, now: i64) {
+        // Appends and views report the error.
+        let _ = self.build_index();
         let oldest = now.saturating_sub(self.options.retention_nanos());
         let mut index = self.index.lock();
         index.expired_before = Some(oldest);
@@ -361,9 +387,10 @@ impl Archive {
     }
 
     fn write(&self, partition: &str, record: &Encoded) -> Result<(), Error> {
-        if !self.dir.is_dir() {
-            DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).map_err(Error::Write)?;
+        if !util::fs::is_dir(&self.dir).map_err(Error::Write)? {
+            util::fs::create_dir_all_with_mode(&self.dir, 0o700).map_err(Error::Write)?;
         }
+        self.build_index().map_err(Error::Write)?;
         space::check(&self.dir, self.options.min_free)?;
 
         let mut index = self.index.lock();

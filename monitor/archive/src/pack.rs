@@ -131,9 +131,14 @@ impl Archive {
         output.write_all(&SegmentHeader { partition: UNREADABLE.to_owned(), first, last, length }.encode())?;
         output.write_all(&record)?;
         for (_, segment) in &selection.members {
-            content.clear();
-            // What cannot be read becomes zeros, which a scan reports as damage.
-            let _ = File::open(self.path(segment.id))?.take(segment.length).read_to_end(&mut content);
+            let mut read = || {
+                content.clear();
+                File::open(self.path(segment.id)).map(|file| file.take(segment.length).read_to_end(&mut content))
+            };
+            // What cannot be read twice becomes zeros, which a scan reports as damage.
+            if read()?.is_err() {
+                let _ = read()?;
+            }
             content.resize(usize::try_from(segment.length).map_err(io::Error::other)?, 0);
             output.write_all(&content)?;
         }

@@ -41,6 +41,9 @@ impl Archive {
     /// directories of packs, so use one view for all partitions of a request.
     pub fn view(&self, prefix: &str, range: RangeInclusive<i64>) -> View<'_> {
         let (mut partitions, mut warnings) = (BTreeMap::<String, Vec<Member>>::new(), Vec::new());
+        // A file in the directory's place hides no history.
+        let failure = self.build_index().err().filter(|error| error.kind() != io::ErrorKind::NotADirectory);
+        warnings.extend(failure.map(|error| format!("cannot read history: {error}")));
         let mut add = |partition: &str, segment: Segment, place: Option<Place>| {
             if partition.starts_with(prefix) && overlaps(&range, segment.first, segment.last) {
                 let members = partitions.entry(partition.to_owned()).or_insert_with(|| Vec::with_capacity(1));

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::ops::ControlFlow;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -78,7 +77,7 @@ impl Store {
     }
 
     pub fn save_coverage(&self, coverage: &Coverage) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        util::fs::create_dir_all_with_mode(&self.dir, 0o700)?;
         let replace = Replace::private(Temporary::Reused(self.dir.join("coverage.tmp")), Durability::File);
         replace.write(&self.dir.join(coverage::FILE), &json::to_vec(coverage)?)
     }

@@ -126,6 +126,7 @@ struct Entry {
 }
 
 /// Passes the relative path and the files of each directory to `visit`, outer ones first. Returns whether it saw all.
+#[expect(clippy::disallowed_methods, reason = "a container's directory can be of any size")]
 fn walk(top: &OwnedFd, visit: &mut dyn FnMut(&Path, &[Entry])) -> bool {
     let (mut pending, mut budget, mut is_whole) = (VecDeque::from([PathBuf::from(".")]), MAX_ENTRIES, true);
     while let Some(path) = pending.pop_front().filter(|_| budget > 0) {
@@ -133,14 +134,19 @@ fn walk(top: &OwnedFd, visit: &mut dyn FnMut(&Path, &[Entry])) -> bool {
         let listing = directory.as_ref().and_then(|it| fs::read_dir(format!("/proc/self/fd/{}", it.as_raw_fd())).ok());
         is_whole &= listing.is_some();
         let mut files = Vec::new();
-        for entry in listing.into_iter().flatten().flatten().take(budget) {
+        for entry in listing.into_iter().flatten().take(budget) {
             budget -= 1;
+            let Ok(entry) = entry else {
+                is_whole = false;
+                break;
+            };
             match entry.metadata() {
                 Ok(metadata) if metadata.is_dir() => pending.push_back(path.join(entry.file_name())),
                 Ok(metadata) if metadata.is_file() => files.push(Entry {
                     name: entry.file_name().to_string_lossy().into_owned(),
                     modified: metadata.modified().unwrap_or(SystemTime::UNIX_EPOCH),
                 }),
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => is_whole = false,
                 _ => {}
             }
         }

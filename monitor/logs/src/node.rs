@@ -4,11 +4,10 @@
 //! also has a file `UID.json` for each Pod of the node, because a Pod can be deleted while the node is down.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -94,6 +93,8 @@ pub struct Logs {
     archive: OnceLock<Arc<Archive>>,
     state: Mutex<State>,
     next_link: AtomicU64,
+    /// Whether what an earlier process left pending has been read.
+    is_recovered: AtomicBool,
     work: Notify,
     flushing: Mutex<()>,
     /// By namespace.
@@ -111,12 +112,14 @@ impl Logs {
             archive: OnceLock::new(),
             state: Mutex::default(),
             next_link: AtomicU64::new(0),
+            is_recovered: AtomicBool::new(false),
             work: Notify::new(),
             flushing: Mutex::new(()),
             searches: Pool::new(MAX_SEARCHES, MAX_SEARCHES_PER_NAMESPACE),
             searches_of_users: Shares::new(MAX_SEARCHES_PER_USER),
         };
-        logs.recover();
+        // Each flush tries again, and reports the error.
+        let _ = logs.recover();
         Arc::new(logs)
     }
 
@@ -145,11 +148,17 @@ impl Logs {
     ///
     /// No line is stored twice if a file is taken again. Compressed files are skipped: they were taken when rotated.
     pub fn keep(&self, path: &Path) {
-        let is_pod = path.is_dir();
+        if let Err(error) = self.try_keep(path) {
+            self.archive().report_loss(format!("a log is missing from history: {error}"));
+        }
+    }
+
+    fn try_keep(&self, path: &Path) -> io::Result<()> {
+        let is_pod = util::fs::is_dir(path)?;
         let pod_dir = if is_pod { Some(path) } else { path.ancestors().nth(2) };
         let uid = pod_dir.and_then(|dir| dir.file_name()?.to_str()?.rsplit('_').next());
-        let Some(pod) = uid.and_then(|uid| self.state.lock().pods.get(uid).cloned()) else { return };
-        let mut files = if is_pod { pod_files(path) } else { vec![path.to_owned()] };
+        let Some(pod) = uid.and_then(|uid| self.state.lock().pods.get(uid).cloned()) else { return Ok(()) };
+        let mut files = if is_pod { pod_files(path)? } else { vec![path.to_owned()] };
         // The size cap removes blocks in the order of their arrival.
         files.sort_by_cached_key(|file| fs::metadata(file).and_then(|file| file.modified()).ok());
         for file in files {
@@ -162,12 +171,13 @@ impl Logs {
                 }
             }
         }
+        Ok(())
     }
 
     /// Forgets a Pod, unless its log directory still exists.
     pub fn forget(&self, uid: &str) {
         let mut state = self.state.lock();
-        if state.pods.get(uid).is_some_and(|pod| !pod.dir.exists()) {
+        if state.pods.get(uid).is_some_and(|pod| matches!(util::fs::exists(&pod.dir), Ok(false))) {
             state.pods.remove(uid);
             state.unsaved.push(uid.to_owned());
             self.work.notify_one();
@@ -191,12 +201,18 @@ impl Logs {
         let _flushing = self.flushing.lock();
         let archive = self.archive();
         archive.expire(now());
+        if let Err(error) = self.recover() {
+            archive.report_loss(format!("logs from before the last start are not in history yet: {error}"));
+        }
         loop {
             let Some(pending) = self.state.lock().pending.front().cloned() else { break };
             let (pod, container) = (&pending.pod.info, &pending.container);
             let file = pending.content.open();
-            if let Err(error) = file.and_then(|file| record::store(archive, pod, container, &file, self.oldest())) {
-                archive.report_loss(format!("a log is missing from history: {error}"));
+            match file.and_then(|file| record::store(archive, pod, container, &file, self.oldest())) {
+                // The next round takes it again.
+                Err(error) if monitor_archive::is_shortage(&error) => break,
+                Err(error) => archive.report_loss(format!("a log is missing from history: {error}")),
+                Ok(_) => {}
             }
             self.state.lock().pending.pop_front();
             // Also after a failure: the link would keep the disk full.
@@ -258,7 +274,11 @@ impl Logs {
             let mut seen: Vec<PathBuf> = Vec::new();
             // The second listing finds a file that was rotated during the first.
             for _ in 0..2 {
-                for path in pod_files(&pod.dir) {
+                let files = pod_files(&pod.dir).unwrap_or_else(|error| {
+                    search.warn(format!("cannot read the logs of Pod {}: {error}", pod.info.name));
+                    Vec::new()
+                });
+                for path in files {
                     if let Some(container) = container_of(&path).filter(|_| !seen.contains(&path)) {
                         add(&mut search, &pod.info, container, &Content::Link(path.clone()));
                         seen.push(path);
@@ -304,7 +324,7 @@ impl Logs {
     }
 
     fn create_pending_dir(&self) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.pending_dir)
+        util::fs::create_dir_all_with_mode(&self.pending_dir, 0o700)
     }
 
     /// Writes or removes `UID.json`.
@@ -318,7 +338,7 @@ impl Logs {
                 return Ok(());
             }
             drop(state);
-            return if path.exists() { fs::remove_file(path) } else { Ok(()) };
+            return util::fs::remove_file(path);
         };
         drop(state);
         self.create_pending_dir()?;
@@ -326,18 +346,29 @@ impl Logs {
         Replace::private(temporary, Durability::Unsynced).write(&path, &serde_json::to_vec(&*pod)?)
     }
 
-    /// Reads the directory `pending`, and removes what is unusable there.
-    fn recover(&self) {
-        let mut links = Vec::new();
-        let mut state = self.state.lock();
-        for path in children(&self.pending_dir) {
-            let is_pod = path.extension().is_some_and(|extension| extension == "json");
-            let json = if is_pod { fs::read(&path).unwrap_or_default() } else { Vec::new() };
-            match serde_json::from_slice::<LivePod>(&json) {
-                Ok(pod) => drop(state.pods.insert(pod.info.uid.clone(), Arc::new(pod))),
+    /// Reads the directory `pending` once, and removes what is unusable there. After an error nothing has changed.
+    fn recover(&self) -> io::Result<()> {
+        if self.is_recovered.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let (mut pods, mut links) = (Vec::new(), Vec::new());
+        let entries =
+            if util::fs::is_dir(&self.pending_dir)? { util::fs::list(&self.pending_dir)? } else { Vec::new() };
+        for util::fs::Entry { path, kind, .. } in entries {
+            let is_pod = kind.is_file() && path.extension().is_some_and(|extension| extension == "json");
+            let json = if is_pod { util::fs::read(&path)? } else { None };
+            match serde_json::from_slice::<LivePod>(&json.unwrap_or_default()) {
+                Ok(pod) => pods.push(pod),
                 Err(_) => links.push(path),
             }
         }
+        self.is_recovered.store(true, Ordering::Relaxed);
+        let mut state = self.state.lock();
+        for pod in pods {
+            state.pods.entry(pod.info.uid.clone()).or_insert_with(|| Arc::new(pod));
+        }
+        // After a failed attempt, this process may have added links of its own.
+        links.retain(|path| !state.pending.iter().any(|it| matches!(&it.content, Content::Link(own) if own == path)));
         for path in links {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if let [number, uid, container] = name.split('_').collect::<Vec<_>>()[..]
@@ -355,6 +386,7 @@ impl Logs {
         for uid in uids {
             self.forget(&uid);
         }
+        Ok(())
     }
 }
 
@@ -371,16 +403,13 @@ fn add(search: &mut Search, pod: &PodInfo, container: &str, content: &Content) {
     }
 }
 
-/// The entries of a directory, sorted by name.
-fn children(dir: &Path) -> Vec<PathBuf> {
-    let mut paths: Vec<PathBuf> = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-    paths.sort();
-    paths
-}
-
 /// The files of a Pod's containers.
-fn pod_files(dir: &Path) -> Vec<PathBuf> {
-    children(dir).iter().flat_map(|container| children(container)).collect()
+fn pod_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for container in util::fs::list(dir)?.into_iter().filter(|entry| !entry.kind.is_file()) {
+        files.extend(util::fs::list(container.path)?.into_iter().map(|entry| entry.path));
+    }
+    Ok(files)
 }
 
 /// The container of `CONTAINER/N.log` or `CONTAINER/N.log.TIME`, and `None` for a compressed file.

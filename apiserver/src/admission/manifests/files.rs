@@ -21,13 +21,16 @@ pub struct File {
 ///
 /// # Errors
 /// The directory cannot be read, or has too many manifests.
+#[expect(clippy::disallowed_methods, reason = "a missing directory is an error, and a huge one is not read in full")]
 pub fn list(directory: &Path) -> Result<Vec<PathBuf>, String> {
     let failed = |error: io::Error| format!("cannot read the directory: {error}");
+    // What cannot be inspected counts as a file, so reading it reports the error.
+    let is_dir = |path: &Path| util::fs::is_dir(path).unwrap_or(false);
     let mut paths = Vec::new();
     for entry in fs::read_dir(directory).map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         let name = file_name(&path).to_ascii_lowercase();
-        if EXTENSIONS.iter().any(|extension| name.ends_with(extension)) && !path.is_dir() {
+        if EXTENSIONS.iter().any(|extension| name.ends_with(extension)) && !is_dir(&path) {
             paths.push(path);
         }
         if paths.len() > MAX_FILES {

@@ -31,6 +31,9 @@ const MAX_FAULTS_PER_SUBJECT: usize = 8;
 const MAX_FAULTS_PER_NAMESPACE: usize = 128;
 /// How often a timer checks whether its fault was stopped.
 const POLL: Duration = Duration::from_millis(100);
+/// How often ending a fault is attempted, and the pause between the attempts.
+const ATTEMPTS: usize = 300;
+const RETRY: Duration = Duration::from_secs(1);
 /// How long a node waits before it drops packets, so that its response gets out.
 const ISOLATION_DELAY: Duration = Duration::from_millis(500);
 
@@ -78,7 +81,14 @@ impl Faults {
 
     /// Takes over the faults of an earlier process, whose timers may have been killed with it.
     pub fn resume(&self) {
-        self.records.all().into_iter().for_each(|record| self.watch(record.name, None));
+        let faults = self.clone();
+        let resume = move || match retry(&|| faults.records.all()) {
+            Ok(records) => records.into_iter().for_each(|record| faults.watch(record.name, None)),
+            Err(error) => tracing::error!(error = format!("{error:#}"), "cannot take over the injected faults"),
+        };
+        if let Err(error) = thread::Builder::new().name("fault".to_owned()).spawn(resume) {
+            tracing::warn!(%error, "cannot start the thread that takes over the injected faults");
+        }
     }
 
     /// Ends all faults, and returns their number.
@@ -88,7 +98,10 @@ impl Faults {
 
     /// One line for each active fault.
     pub fn describe(&self) -> Vec<String> {
-        let records = self.records.all().into_iter().filter(|record| !record.remaining().is_zero());
+        let records = match self.records.all() {
+            Ok(records) => records.into_iter().filter(|record| !record.remaining().is_zero()),
+            Err(error) => return vec![format!("cannot read the injected faults: {error:#}")],
+        };
         let line = |it: Record| {
             let left = it.remaining().as_secs() + 1;
             format!("{} has an injected {} (fault {}, ends in {left}s)", it.subject, it.fault, it.id)
@@ -110,10 +123,10 @@ impl Faults {
             _ => pod_namespaces(subject, pods)?,
         };
         cgroups.retain(|_| fault.kind == Kind::Freeze);
-        fs::create_dir_all(&self.records.0).with_context(|| format!("create {}", self.records.0.display()))?;
+        util::fs::create_dir_all(&self.records.0).with_context(|| format!("create {}", self.records.0.display()))?;
         let _lock = self.records.lock()?;
         let record = Record::new(fault, subject, cgroups, namespaces.iter().map(|it| it.inode).collect())?;
-        check_limits(&self.records.all(), &record, subject)?;
+        check_limits(&self.records.all()?, &record, subject)?;
         self.records.write(&record)?;
         let applied = self.spawn_timer(&record).and_then(|()| match fault.kind {
             Kind::Freeze => signals::send(&record.cgroups, Signal::SIGSTOP),
@@ -153,43 +166,55 @@ impl Faults {
     }
 
     fn wait_and_end(&self, name: &str) -> Result<()> {
-        let Some(record) = self.records.read(name) else { return Ok(()) };
+        let Some(record) = retry(&|| self.records.read(name))? else { return Ok(()) };
         while !record.remaining().is_zero() {
-            if !self.records.0.join(name).exists() {
+            if matches!(util::fs::exists(self.records.0.join(name)), Ok(false)) {
                 return Ok(());
             }
             thread::sleep(record.remaining().min(POLL));
         }
-        self.end(&|other| other.name == name).map(drop)
+        retry(&|| self.end(&|other| other.name == name)).map(drop)
     }
 
     /// Tries all selected faults, even if one fails.
     fn end(&self, is_selected: &dyn Fn(&Record) -> bool) -> Result<usize> {
-        if !self.records.0.exists() {
+        if !util::fs::exists(&self.records.0)? {
             return Ok(0);
         }
         let _lock = self.records.lock()?;
         let results: Vec<Result<()>> =
-            self.records.all().iter().filter(|it| is_selected(it)).map(|it| self.undo(it)).collect();
+            self.records.all()?.iter().filter(|it| is_selected(it)).map(|it| self.undo(it)).collect();
         let count = results.len();
         results.into_iter().collect::<Result<()>>().map(|()| count)
     }
 
     /// The caller holds the lock. It can be repeated.
     fn undo(&self, record: &Record) -> Result<()> {
-        if record.is_of_this_boot() {
-            let others: Vec<Record> = self.records.all().into_iter().filter(|it| it.name != record.name).collect();
+        if record.is_of_this_boot()? {
+            let others: Vec<Record> = self.records.all()?.into_iter().filter(|it| it.name != record.name).collect();
             let mut thawed = record.cgroups.clone();
             thawed.retain(|cgroup| !others.iter().any(|other| other.cgroups.contains(cgroup)));
             signals::send(&thawed, Signal::SIGCONT)?;
             // A namespace that no process is in went away with its Pod.
-            for namespace in record.namespaces.iter().filter_map(|inode| Namespace::find(*inode)) {
+            for inode in &record.namespaces {
+                let Some(namespace) = Namespace::find(*inode)? else { continue };
                 namespace
                     .enter(&|| if record.is_delay { delay::remove(&record.id) } else { packets::remove(&record.id) })?;
             }
         }
         self.records.remove(record)
     }
+}
+
+/// A fault that is not undone would last for ever, so one failed call must not end the attempt.
+fn retry<T>(work: &dyn Fn() -> Result<T>) -> Result<T> {
+    for _ in 1..ATTEMPTS {
+        match work() {
+            Err(_) => thread::sleep(RETRY),
+            done => return done,
+        }
+    }
+    work()
 }
 
 /// The timer process. Its working directory has the records, and its argument names one.
@@ -225,7 +250,7 @@ fn pod_namespaces(subject: &Subject, pods: &[Pod]) -> Result<Vec<Namespace>> {
         if pod.has_runtime_class {
             return Err(refusal(400, "it has a RuntimeClass, whose traffic may bypass the kernel's network stack"));
         }
-        let namespace = Namespace::of(&pod.cgroups).ok_or_else(|| refusal(409, "it has no running container"))?;
+        let namespace = Namespace::of(&pod.cgroups)?.ok_or_else(|| refusal(409, "it has no running container"))?;
         if pod.is_on_host_network || namespace.inode == Namespace::own()?.inode {
             return Err(refusal(400, "it uses the host's network, so the fault would hit the whole node"));
         }
@@ -234,7 +259,8 @@ fn pod_namespaces(subject: &Subject, pods: &[Pod]) -> Result<Vec<Namespace>> {
     if !subject.is_node() {
         return pods.iter().map(of_pod).collect();
     }
-    let namespaces: Vec<Namespace> = pods.iter().filter_map(|pod| of_pod(pod).ok()).collect();
+    let is_refused = |found: &Result<Namespace>| found.as_ref().is_err_and(|error| error.is::<Error>());
+    let namespaces = pods.iter().map(of_pod).filter(|found| !is_refused(found)).collect::<Result<Vec<_>>>()?;
     if namespaces.is_empty() { Err(refusal(409, "it has no Pod with a network of its own")) } else { Ok(namespaces) }
 }
 
@@ -319,7 +345,7 @@ mod tests {
         let record = Record { boot_id: "earlier".to_owned(), ..container.freeze(&faults, Duration::from_secs(1000)) };
         faults.records.write(&record).unwrap();
         faults.wait_and_end(&record.name).unwrap();
-        assert!(container.is_stopped() && faults.records.all().is_empty());
+        assert!(container.is_stopped() && faults.records.all().unwrap().is_empty());
     }
 
     #[test]
@@ -339,5 +365,18 @@ mod tests {
         let active: Vec<Record> = (1..=MAX_FAULTS_PER_NAMESPACE).map(|number| record(&pod("team-a", number))).collect();
         let fits = |subject: Subject| check_limits(&active, &record(&subject), &subject).is_ok();
         assert_eq!([pod("team-a", 0), pod("team", 0), Subject::Node("m1".into())].map(fits), [false, true, true]);
+    }
+
+    #[test]
+    fn a_freeze_keeps_its_record_while_its_processes_cannot_be_listed() {
+        let (container, directory) = (Container::start(), tempfile::tempdir().unwrap());
+        let faults = Faults::at(directory.path().to_owned());
+        container.freeze(&faults, Duration::from_secs(1000));
+        let unreadable = container.directory.path().join("cgroup.procs");
+        fs::create_dir(&unreadable).unwrap();
+        assert!(faults.end_all().is_err());
+        fs::remove_dir(&unreadable).unwrap();
+        assert_eq!(faults.end_all().unwrap(), 1);
+        assert!(!container.is_stopped());
     }
 }

@@ -1,10 +1,11 @@
 //! Finds network namespaces, and runs code in them.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow};
+use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns};
 
 use super::signals::processes;
@@ -26,21 +27,39 @@ impl Namespace {
         Self::open(Path::new("/proc/self")).context("open the node's network namespace")
     }
 
+    /// `None` if the process has ended, or belongs to somebody whom we may not inspect.
+    fn of_process(pid: i32) -> Result<Option<Self>> {
+        let is_out_of_reach =
+            |errno| matches!(Errno::from_raw(errno), Errno::ENOENT | Errno::ESRCH | Errno::EACCES | Errno::EPERM);
+        match Self::open(Path::new(&format!("/proc/{pid}"))) {
+            Err(error) if error.raw_os_error().is_some_and(is_out_of_reach) => Ok(None),
+            opened => opened.map(Some).with_context(|| format!("open the network namespace of process {pid}")),
+        }
+    }
+
     /// That of a process in one of the cgroups.
-    pub fn of(cgroups: &[PathBuf]) -> Option<Self> {
-        cgroups.iter().find_map(|cgroup| {
-            processes(cgroup).into_iter().find_map(|pid| {
-                let namespace = Self::open(Path::new(&format!("/proc/{pid}"))).ok()?;
+    pub fn of(cgroups: &[PathBuf]) -> Result<Option<Self>> {
+        for cgroup in cgroups {
+            for pid in processes(cgroup)? {
                 // The ID may have passed to another process before it was opened.
-                processes(cgroup).contains(&pid).then_some(namespace)
-            })
-        })
+                if let Some(namespace) = Self::of_process(pid)?
+                    && processes(cgroup)?.contains(&pid)
+                {
+                    return Ok(Some(namespace));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// The one with this inode, if a process is in it. A Pod's shim or pause container outlives its other containers.
-    pub fn find(inode: u64) -> Option<Self> {
-        let mut entries = fs::read_dir("/proc").ok()?.flatten();
-        entries.find_map(|entry| Self::open(&entry.path()).ok().filter(|namespace| namespace.inode == inode))
+    pub fn find(inode: u64) -> Result<Option<Self>> {
+        for pid in util::fs::list("/proc")?.into_iter().filter_map(|entry| entry.name.to_str()?.parse().ok()) {
+            if let Some(namespace) = Self::of_process(pid)?.filter(|namespace| namespace.inode == inode) {
+                return Ok(Some(namespace));
+            }
+        }
+        Ok(None)
     }
 
     /// Runs `work` on a new thread in the namespace.

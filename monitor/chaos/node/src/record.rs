@@ -51,7 +51,7 @@ impl Record {
             id: fault.id.clone(),
             fault: fault.kind.to_string(),
             subject: subject.to_string(),
-            boot_id: boot_id(),
+            boot_id: boot_id()?,
             deadline: uptime().context("read /proc/uptime")? + fault.duration,
             cgroups,
             namespaces,
@@ -59,20 +59,21 @@ impl Record {
         })
     }
 
-    pub fn is_of_this_boot(&self) -> bool {
-        self.boot_id == boot_id()
+    pub fn is_of_this_boot(&self) -> Result<bool> {
+        Ok(self.boot_id == boot_id()?)
     }
 
     /// The time until the deadline. In doubt it is zero, so that the fault ends.
     pub fn remaining(&self) -> Duration {
-        uptime().filter(|_| self.is_of_this_boot()).map_or(Duration::ZERO, |now| self.deadline.saturating_sub(now))
+        uptime()
+            .filter(|_| self.is_of_this_boot().unwrap_or(false))
+            .map_or(Duration::ZERO, |now| self.deadline.saturating_sub(now))
     }
 }
 
-/// Read once, so that a later failure to read it cannot pass for a reboot.
-fn boot_id() -> String {
-    static ID: std::sync::OnceLock<String> = std::sync::OnceLock::new();
-    ID.get_or_init(|| fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()).trim().to_owned()
+fn boot_id() -> Result<String> {
+    const PATH: &str = "/proc/sys/kernel/random/boot_id";
+    Ok(fs::read_to_string(PATH).with_context(|| format!("read {PATH}"))?.trim().to_owned())
 }
 
 fn uptime() -> Option<Duration> {
@@ -90,14 +91,16 @@ impl Records {
         locked.with_context(|| format!("lock {}", self.0.display()))
     }
 
-    pub fn all(&self) -> Vec<Record> {
-        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
-        entries.filter_map(|entry| self.read(entry.file_name().to_str().filter(|it| it.ends_with(".json"))?)).collect()
+    pub fn all(&self) -> Result<Vec<Record>> {
+        let entries = util::fs::list(&self.0)?;
+        let names = entries.iter().filter_map(|entry| entry.name.to_str()).filter(|name| name.ends_with(".json"));
+        names.filter_map(|name| self.read(name).transpose()).collect()
     }
 
-    pub fn read(&self, name: &str) -> Option<Record> {
-        let stored = json::from_slice(&fs::read(self.0.join(name)).ok()?).ok()?;
-        Some(Record { name: name.to_owned(), ..stored })
+    /// `None` if the record is gone, or was torn by a power failure, which ended its fault.
+    pub fn read(&self, name: &str) -> Result<Option<Record>> {
+        let stored = util::fs::read(self.0.join(name))?.and_then(|bytes| json::from_slice::<Record>(&bytes).ok());
+        Ok(stored.map(|stored| Record { name: name.to_owned(), ..stored }))
     }
 
     /// Nothing is synced, because a power failure ends every fault.

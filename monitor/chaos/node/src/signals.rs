@@ -22,7 +22,8 @@ pub(super) fn send(cgroups: &[PathBuf], signal: Signal) -> Result<()> {
     let mut signalled: HashSet<i32> = HashSet::new();
     for _ in 0..MAX_ROUNDS {
         let before = signalled.len();
-        for pid in cgroups.iter().flat_map(|cgroup| processes(cgroup)).filter(|pid| signalled.insert(*pid)) {
+        let listed = cgroups.iter().map(|cgroup| processes(cgroup)).collect::<Result<Vec<_>>>()?;
+        for pid in listed.into_iter().flatten().filter(|pid| signalled.insert(*pid)) {
             match kill(Pid::from_raw(pid), signal) {
                 Ok(()) | Err(Errno::ESRCH) => {}
                 Err(error) => return Err(error).with_context(|| format!("send {signal} to process {pid}")),
@@ -36,15 +37,25 @@ pub(super) fn send(cgroups: &[PathBuf], signal: Signal) -> Result<()> {
 }
 
 /// The processes in a cgroup and below it.
-pub(super) fn processes(cgroup: &Path) -> Vec<i32> {
+pub(super) fn processes(cgroup: &Path) -> Result<Vec<i32>> {
     let (mut found, mut pending) = (Vec::new(), vec![cgroup.to_owned()]);
     for _ in 0..MAX_CGROUPS {
         let Some(directory) = pending.pop() else { break };
-        let listed = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
+        let listed = match fs::read_to_string(directory.join("cgroup.procs")) {
+            // The cgroup is gone, is being removed, or is threaded and has its processes listed by its parent.
+            Err(error)
+                if matches!(
+                    error.raw_os_error().map(Errno::from_raw),
+                    Some(Errno::ENOENT | Errno::ENODEV | Errno::EOPNOTSUPP)
+                ) =>
+            {
+                String::new()
+            }
+            listed => listed.with_context(|| format!("list the processes in {}", directory.display()))?,
+        };
         // A process of another PID namespace is listed as 0, which `kill` takes for the caller's process group.
         found.extend(listed.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 1));
-        let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
-        pending.extend(entries.filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir())).map(|it| it.path()));
+        pending.extend(util::fs::list(&directory)?.into_iter().filter(|it| it.kind.is_dir()).map(|it| it.path));
     }
-    found
+    Ok(found)
 }
