@@ -136,7 +136,7 @@ fn authorities(file: &File, cluster: &Value) -> Option<String> {
         return String::from_utf8(base64::engine::general_purpose::STANDARD.decode(data.trim()).ok()?).ok();
     }
     let path = file.path.parent()?.join(cluster["certificate-authority"].as_str()?);
-    path.is_file().then(|| util::text::read(&path).ok())?
+    util::fs::is_file(&path).ok()?.then(|| util::text::read(&path).ok())?
 }
 
 /// Runs a command on a runtime of its own.

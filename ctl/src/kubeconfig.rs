@@ -9,6 +9,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 
 use crate::error::{Plain, Result, usage};
 use crate::flags::Args;
+use crate::kubeconfig_file::may_exist;
 
 /// The admin's kubeconfig of the cluster on this machine.
 const LOCAL: &str = "/var/lib/cox/kubeconfig";
@@ -77,8 +78,8 @@ fn local_path() -> PathBuf {
 /// The local cluster's kubeconfig, if it exists and the user has no kubeconfig of their own.
 pub(crate) fn local_fallback() -> Option<PathBuf> {
     let has_own = std::env::var_os("KUBECONFIG").is_some_and(|list| !list.is_empty())
-        || home_path().is_some_and(|path| path.exists());
-    Some(local_path()).filter(|path| !has_own && path.exists())
+        || home_path().is_some_and(|path| may_exist(&path));
+    Some(local_path()).filter(|path| !has_own && may_exist(path))
 }
 
 /// What to do when no kubeconfig was found, which makes localhost:8080 the server.
@@ -103,11 +104,11 @@ pub(crate) fn hint_if_absent(args: &Args) -> Option<String> {
 pub(crate) fn load(args: &Args) -> Result<Kubeconfig> {
     check_data_dir(args)?;
     let mut merged = Kubeconfig::default();
-    if let Some(path) = args.get("kubeconfig").filter(|path| !PathBuf::from(path).exists()) {
+    if let Some(path) = args.get("kubeconfig").filter(|path| !may_exist(Path::new(path))) {
         bail!("stat {path}: no such file or directory");
     }
     for path in paths(args) {
-        if !path.exists() && args.get("kubeconfig").is_none() {
+        if !may_exist(&path) && args.get("kubeconfig").is_none() {
             continue;
         }
         let read = client::kubeconfig::read(&path);

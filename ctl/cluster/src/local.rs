@@ -9,7 +9,7 @@ use datadir::layout::Layout;
 /// Fails if the caller may not read the data directory, which would otherwise look empty. It need not exist.
 pub fn require_access(dir: &Path, command: &str) -> Result<()> {
     // A directory that existed before the cluster, such as a mount point, may itself be readable.
-    let is_denied = |path: &Path| path.read_dir().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    let is_denied = |path: &Path| util::fs::list(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     if is_denied(dir) || is_denied(&dir.join("pki")) {
         bail!("`cox {command}` needs root to read {}\nhint: run `sudo cox {command}`", dir.display());
     }
@@ -32,7 +32,7 @@ pub fn require_node(layout: &Layout, command: &str) -> Result<()> {
 /// Fails unless `layout` is a server's, running or not.
 pub fn require_server(layout: &Layout, command: &str) -> Result<()> {
     require_node(layout, command)?;
-    if !layout.pki().join("ca.key").exists() {
+    if !util::fs::exists(layout.pki().join("ca.key"))? {
         bail!("cannot run `cox {command}`: this machine is an agent\nhint: run the command on a server");
     }
     Ok(())

@@ -99,7 +99,7 @@ views::view! {
 /// Uploads an archive to a server, which loads and shares its images.
 pub fn load(args: &LoadArgs, cluster: &ClusterArgs) -> Result<ExitCode> {
     let (spool, shown) = (tempfile::tempdir().context("create a temporary directory")?, args.file.display());
-    let path = if args.file != Path::new("-") && args.file.is_file() {
+    let path = if args.file != Path::new("-") && util::fs::is_file(&args.file)? {
         args.file.canonicalize().with_context(|| format!("read {shown}"))?
     } else {
         // The server must know the size first.

@@ -222,7 +222,8 @@ pub fn merge(servers: &[&Host], options: &Options<'_>) -> Result<()> {
     let mut merge = cox(&["kubeconfig", "merge"], options.file);
     merge.arg(admin.file.path()).args(options.switch.then_some("--use-context"));
     merge.args(before.iter().flat_map(|entry| &entry.cas).map(|ca| format!("--former-ca={ca}")));
-    if let Some(path) = options.cluster_file.canonicalize().ok().filter(|path| path.is_file()) {
+    if util::fs::is_file(options.cluster_file)? {
+        let path = options.cluster_file.canonicalize().context("resolve the path of the cluster file")?;
         merge.arg("--record-file").arg(path);
     }
     if !merge.status().context("cannot run `cox kubeconfig merge`")?.success() {

@@ -76,7 +76,8 @@ pub fn run(hosts: &[&Host], options: &Options, timeout: Duration) -> Result<()> 
         machines.retain(|machine| machine.pending.is_some());
         say(&format!("continuing an unfinished reboot: {} of {} machines are left", machines.len(), hosts.len()));
     }
-    let own_boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned();
+    let own_boot_id =
+        util::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.unwrap_or_default().trim().to_owned();
     Reboot { hosts, server, options, timeout, drains: nodes.len() > 1, own_boot_id }.run(machines)
 }
 

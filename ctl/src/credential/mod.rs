@@ -86,7 +86,10 @@ fn read(user: &AuthInfo, kubeconfigs: &[PathBuf]) -> Option<Certificate> {
     let pem = Pem::iter_from_buffer(&text).map_while(Result::ok).find(|pem| pem.label == "CERTIFICATE")?;
     let parsed = pem.parse_x509().ok()?;
     let name = |part: &AttributeTypeAndValue<'_>| Some(util::terminal::escape_line(part.as_str().ok()?).into_owned());
-    let is_in_data_dir = |path: &Path| path.ends_with("kubeconfig") && path.with_file_name("pki/ca.key").exists();
+    // This only selects a hint.
+    let is_in_data_dir = |path: &Path| {
+        path.ends_with("kubeconfig") && util::fs::exists(path.with_file_name("pki/ca.key")).unwrap_or(false)
+    };
     Some(Certificate {
         user: parsed.subject().iter_common_name().find_map(name)?,
         groups: parsed.subject().iter_organization().filter_map(name).collect(),

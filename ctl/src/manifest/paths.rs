@@ -1,9 +1,11 @@
 //! Expands a path of `-f` into files: a file, a directory or a glob pattern.
 
+use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use regex::Regex;
+use util::fs::Entry;
 
 use crate::error::Result;
 
@@ -22,10 +24,10 @@ pub(super) fn expand(argument: &str, is_recursive: bool) -> Result<Vec<Result<Pa
     }
     let mut files = Vec::new();
     for root in roots {
-        if root.is_dir() {
-            walk(&root, is_recursive, &mut files);
-        } else {
-            files.push(Ok(root));
+        match util::fs::is_dir(&root) {
+            Ok(true) => walk(&root, is_recursive, &mut files),
+            Ok(false) => files.push(Ok(root)),
+            Err(error) => files.push(Err(error.into())),
         }
     }
     Ok(files)
@@ -37,23 +39,34 @@ fn walk(directory: &Path, is_recursive: bool, files: &mut Vec<Result<PathBuf>>) 
         Ok(entries) => entries,
         Err(error) => return files.push(Err(error)),
     };
-    for entry in entries {
-        if !entry.is_dir() {
-            if EXTENSIONS.iter().any(|extension| entry.to_string_lossy().ends_with(extension)) {
-                files.push(Ok(entry));
+    for Entry { path, kind, .. } in entries {
+        if kind.is_dir() {
+            if is_recursive {
+                walk(&path, true, files);
             }
-        } else if is_recursive && !entry.is_symlink() {
-            walk(&entry, true, files);
+        } else if EXTENSIONS.iter().any(|extension| path.to_string_lossy().ends_with(extension)) {
+            // A link that cannot be followed counts as a file, so reading it reports the error.
+            let is_link_to_dir = kind.is_symlink() && util::fs::is_dir(&path).unwrap_or(false);
+            files.extend((!is_link_to_dir).then_some(Ok(path)));
         }
     }
 }
 
-fn sorted_entries(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
+fn sorted_entries(directory: &Path) -> io::Result<Vec<Entry>> {
     let directory: PathBuf = directory.components().filter(|part| *part != Component::CurDir).collect();
-    let entries = std::fs::read_dir(Path::new(".").join(&directory))?;
-    let mut paths = entries.map(|entry| Ok(directory.join(entry?.file_name()))).collect::<std::io::Result<Vec<_>>>()?;
-    paths.sort();
-    Ok(paths)
+    let entries = util::fs::list(if directory.as_os_str().is_empty() { Path::new(".") } else { &directory })?;
+    Ok(entries.into_iter().map(|entry| Entry { path: directory.join(&entry.name), ..entry }).collect())
+}
+
+/// As in a shell, a pattern matches nothing below a file, or in a directory that is closed to the user. Any other error
+/// fails, because `--prune` would delete the objects of a file that was missed.
+fn unless_closed<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    match result {
+        Err(error) if matches!(error.kind(), ErrorKind::NotADirectory | ErrorKind::PermissionDenied) => {
+            Ok(T::default())
+        }
+        result => result,
+    }
 }
 
 /// The existing paths that match a pattern of Go's `filepath.Glob`.
@@ -66,13 +79,16 @@ fn glob(pattern: &str) -> Result<Vec<PathBuf>> {
             continue;
         }
         let regex = compile(&part).with_context(|| format!("pattern {pattern:?} is not valid"))?;
-        let entries = matches.iter().flat_map(|directory| sorted_entries(directory).unwrap_or_default());
-        matches = entries
-            .filter(|path| path.file_name().is_some_and(|name| regex.is_match(&name.to_string_lossy())))
-            .collect();
+        for directory in std::mem::take(&mut matches) {
+            let entries = unless_closed(sorted_entries(&directory))?.into_iter();
+            matches.extend(entries.filter(|it| regex.is_match(&it.name.to_string_lossy())).map(|it| it.path));
+        }
     }
-    matches.retain(|path| path.exists());
-    Ok(matches)
+    let mut existing = Vec::new();
+    for path in matches {
+        existing.extend(unless_closed(util::fs::exists(&path))?.then_some(path));
+    }
+    Ok(existing)
 }
 
 /// Compiles the pattern for one file name: `*`, `?`, `[a-z]`, `[^a]` and `\` to escape.
@@ -130,5 +146,14 @@ mod tests {
         }
         assert!(expanded("*.none", false).unwrap_err().to_string().ends_with("*.none\" does not exist"));
         assert!(expanded("[a", false).unwrap_err().to_string().ends_with("[a\" is not valid"));
+    }
+
+    #[test]
+    fn a_pattern_fails_if_a_directory_cannot_be_read() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::write(root.path().join("a.yaml"), "").unwrap();
+        std::os::unix::fs::symlink("loop", root.path().join("loop")).unwrap();
+        assert!(expand(&format!("{}/*/*.yaml", root.path().display()), false).is_err());
+        assert_eq!(expand(&root.path().to_string_lossy(), true).unwrap().len(), 1);
     }
 }

@@ -144,7 +144,11 @@ pub(super) async fn plan_claim(
     volume: Option<&str>,
 ) -> Result<Plan, Error> {
     let (api, kept) = (Objects::new(client.clone()), subject.kept(client).await?);
-    let stored = api.get_opt(&subject.path("v1")).await.unwrap_or_default();
+    let stored = match api.get_opt(&subject.path("v1")).await {
+        // The steps below report the missing right.
+        Err(error) if has_code(&error, 403) => None,
+        stored => stored?,
+    };
     let live = stored.as_ref().map(PersistentVolumeClaim::of);
     let own = live.map_or("", |live| live.spec().volume_name());
     let is_terminating = live.is_some_and(|live| live.metadata().is_terminating());

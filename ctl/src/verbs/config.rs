@@ -57,8 +57,9 @@ pub(super) const PROPERTY_FLAGS: &str = "
 fn read(args: &Args) -> Result<(PathBuf, Value)> {
     kubeconfig::check_data_dir(args)?;
     let paths = kubeconfig::paths(args);
-    let path = paths.iter().find(|path| path.exists()).or(paths.first()).context("no kubeconfig file found")?.clone();
-    if !path.exists() {
+    let found = paths.iter().find(|path| crate::kubeconfig_file::may_exist(path));
+    let path = found.or(paths.first()).context("no kubeconfig file found")?.clone();
+    if found.is_none() {
         let empty = json!({
             "apiVersion": "v1", "kind": "Config", "clusters": null, "contexts": null, "users": null,
             "current-context": "",

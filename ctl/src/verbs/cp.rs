@@ -173,7 +173,7 @@ async fn download(session: &Session, args: &Args, pod: &(Option<String>, String)
     let from = PathBuf::from(from.trim_start_matches('/'));
     let shown = from.clone();
     let base = from.file_name().map(PathBuf::from).unwrap_or_default();
-    let to = if to.is_dir() { to.join(base) } else { to.to_owned() };
+    let to = if util::fs::is_dir(to)? { to.join(base) } else { to.to_owned() };
     let unpacking = std::thread::spawn(move || unpack(reader, &from, &to));
     let done = command::run(session, &uri, None, &mut writer, &mut std::io::stderr()).await;
     drop(writer);

@@ -1,8 +1,8 @@
 //! `cluster-info dump`: writes the nodes, workloads, events and container logs for diagnosis.
 
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
@@ -81,7 +81,7 @@ async fn namespaces(session: &Session, args: &Args) -> Result<Vec<String>> {
 /// Creates a file and its missing directories for the owner only, since logs may contain secrets.
 fn create_private(path: &Path) -> std::io::Result<File> {
     if let Some(parent) = path.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+        util::fs::create_dir_all_with_mode(parent, 0o700)?;
     }
     File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
 }

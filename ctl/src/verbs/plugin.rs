@@ -111,10 +111,12 @@ pub(super) async fn list(args: &Args) -> Result<()> {
 fn installed() -> Vec<(String, PathBuf)> {
     let mut plugins = Vec::new();
     for directory in programs::search_path() {
-        let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-        let named = entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()));
+        // As in a shell, what cannot be read offers no commands.
+        let entries = util::fs::list(directory).unwrap_or_default().into_iter();
+        let named = entries.map(|entry| (entry.name.to_string_lossy().into_owned(), entry.path));
         let is_plugin = |name: &str| PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-        let mut found: Vec<_> = named.filter(|(name, path)| is_plugin(name) && !path.is_dir()).collect();
+        let mut found: Vec<_> =
+            named.filter(|(name, path)| is_plugin(name) && !util::fs::is_dir(path).unwrap_or(false)).collect();
         found.sort();
         plugins.extend(found);
     }

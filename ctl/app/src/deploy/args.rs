@@ -65,7 +65,7 @@ impl Args {
         let shown = self.directory.display();
         let directory = std::fs::canonicalize(&self.directory).with_context(|| format!("cannot deploy {shown}"))?;
         ensure!(
-            directory.is_dir(),
+            util::fs::is_dir(&directory)?,
             "cannot deploy {shown}: it is not a directory\nhint: use `cox apply -f` for a file"
         );
         Ok(directory)
@@ -97,8 +97,9 @@ impl Args {
         let Some(file) = self.age_key_file() else {
             return Ok(None);
         };
-        // Somebody may pass the key itself in place of its file.
-        let shown = if file.exists() { file.display().to_string() } else { "file".to_owned() };
+        // Somebody may pass the key itself in place of its file, so in doubt it is not shown.
+        let shown =
+            if util::fs::exists(&file).unwrap_or(false) { file.display().to_string() } else { "file".to_owned() };
         let key = std::fs::File::open(&file).and_then(|file| util::text::read_from(file, MAX_KEY_BYTES));
         Ok(Some(key.with_context(|| format!("read the age key {shown}"))?.into_bytes()))
     }

@@ -28,8 +28,9 @@ pub async fn data_dir(args: &ClusterArgs, client: &Objects, id: &Id) -> Result<O
         config::data_dir::configured().ok().flatten(),
         Some(PathBuf::from(DEFAULT_DIR)),
     ];
+    // A build cannot use a directory that it cannot read.
     let read = |dir: PathBuf| {
-        let layout = Layout::at(&dir).ok().filter(Layout::is_ours)?;
+        let layout = Layout::at(&dir).ok().filter(|layout| layout.is_ours().unwrap_or(false))?;
         Some((std::fs::read_to_string(layout.pki().join("ca.crt")).ok()?, layout.dir().to_owned()))
     };
     let local: Vec<(String, PathBuf)> = candidates.into_iter().flatten().filter_map(read).collect();

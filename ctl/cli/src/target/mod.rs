@@ -15,6 +15,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args as _, Command, FromArgMatches as _, value_parser};
 use ctl::connection::{ClusterArgs, SelectedContext};
 use ctl::credential::shell_word;
+use ctl::kubeconfig_file::may_exist;
 use ctl_cluster::args::StatusArgs;
 use ctl_cluster::kubeconfig::LAB_PREFIX;
 use ctl_cluster::kubeconfig::sudo::SudoUser;
@@ -116,9 +117,10 @@ impl Request<'_> {
         let Some(layout) = own.layout.as_ref().filter(|_| nix::unistd::geteuid().is_root()) else { return false };
         let build = (self.path == "build").then(|| BuildArgs::from_arg_matches(self.matches).ok()).flatten();
         let machine = Clusterless {
-            has_store: layout.is_ours() || config::data_dir::configured().is_ok_and(|dir| dir.is_some()),
-            has_docker: layout.dir().join("docker").is_dir(),
-            has_backups: layout.dir().join("backups").is_dir(),
+            has_store: layout.is_ours().unwrap_or(true)
+                || config::data_dir::configured().is_ok_and(|dir| dir.is_some()),
+            has_docker: may_exist(&layout.dir().join("docker")),
+            has_backups: may_exist(&layout.dir().join("backups")),
             needs_node: build.is_some_and(|args| ctl_images::build::needs_node(&args)),
             is_coxswain: context.is_some_and(|it| it.looks_like_coxswain),
         };
@@ -126,7 +128,8 @@ impl Request<'_> {
     }
 }
 
-/// This machine's own cluster, as far as the user can read it.
+/// This machine's own cluster, as far as the user can read it. After any other error it is taken to exist, so that a
+/// command does not go to another cluster instead.
 struct Own {
     layout: Option<Layout>,
     /// Of its present and former CAs.
@@ -142,7 +145,11 @@ impl Own {
             // Only root may be able to read the configuration.
             Err(_) => None,
         };
-        let layout = dir.and_then(|dir| Layout::at(&dir).ok());
+        let layout = match dir.map(|dir| Layout::at(&dir)).transpose() {
+            // Without it, the command would go to the context's cluster.
+            Err(error) if nix::unistd::geteuid().is_root() => return Err(error),
+            layout => layout.ok().flatten(),
+        };
         let text = |name: &str| layout.as_ref().and_then(|it| std::fs::read_to_string(it.pki().join(name)).ok());
         let mut ca_hashes = trust::certificate::key_hashes(&text("ca.crt").unwrap_or_default());
         ca_hashes.extend(text(FORMER_CAS).unwrap_or_default().lines().map(str::to_owned));
@@ -152,19 +159,19 @@ impl Own {
     /// A node that is still joining counts. For images, so does a Docker engine, which uses the same ones.
     fn exists(&self, is_for_images: bool) -> bool {
         self.layout.as_ref().is_some_and(|layout| {
-            let has_docker = is_for_images && layout.dir().join("docker").is_dir();
-            layout.pki().join("ca.crt").exists() || layout.is_taken() || has_docker
+            let has_docker = is_for_images && may_exist(&layout.dir().join("docker"));
+            may_exist(&layout.pki().join("ca.crt")) || layout.is_taken().unwrap_or(true) || has_docker
         })
     }
 
     fn is_running(&self) -> bool {
-        self.layout.as_ref().is_some_and(|layout| layout.running().is_some())
+        self.layout.as_ref().is_some_and(|layout| !matches!(layout.running(), Ok(None)))
     }
 
     /// Whether the full `cox` may have a cluster here that only root can see.
     fn is_unreadable(&self) -> bool {
         self.layout.as_ref().is_none_or(|layout| {
-            layout.pki().read_dir().is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+            util::fs::list(layout.pki()).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
         })
     }
 
@@ -274,7 +281,7 @@ pub fn run_elsewhere(root: fn() -> Command, matches: &ArgMatches, labs: Option<E
 fn sudo_user(command: &str) -> Option<(SudoUser, PathBuf)> {
     let has_variable = std::env::var_os("KUBECONFIG").is_some_and(|list| !list.is_empty());
     let user = SudoUser::of_command(command).filter(|_| !has_variable)?;
-    let home = user.home().filter(|home| home.join(".kube/config").is_file())?;
+    let home = user.home().filter(|home| may_exist(&home.join(".kube/config")))?;
     Some((user, home))
 }
 

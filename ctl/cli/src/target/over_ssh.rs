@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::{ArgMatches, FromArgMatches as _};
 use config::backup_target::Location;
 use ctl::connection::SelectedContext;
+use ctl::kubeconfig_file::may_exist;
 use ctl_cluster::args::backup::{BackupFile, ListArgs, RestoreArgs, SaveArgs};
 use ctl_cluster::args::{KubeconfigCreateArgs, KubeconfigMergeArgs, MemberRemoveArgs};
 use ctl_cluster::kubeconfig::LAB_PREFIX;
@@ -106,8 +107,8 @@ fn open(args: &ServerArgs, context: Option<&SelectedContext>, is_named: bool) ->
     }
     let recorded = context.and_then(|it| it.cluster_file.as_deref());
     match recorded {
-        Some(path) if path.exists() => Servers::open(args, path, ca_hashes),
-        _ if default.exists() && (context.is_none() || !ca_hashes.is_empty()) => {
+        Some(path) if may_exist(path) => Servers::open(args, path, ca_hashes),
+        _ if may_exist(default) && (context.is_none() || !ca_hashes.is_empty()) => {
             Servers::open(args, default, ca_hashes)
         }
         Some(path) => bail!("the context's cluster file {} is gone\nhint: pass --cluster-file", path.display()),
@@ -121,7 +122,7 @@ fn open(args: &ServerArgs, context: Option<&SelectedContext>, is_named: bool) ->
 
 /// Whether a path that the command reads is the server's: it is absolute, and this machine has no such file.
 fn is_on_server(path: &Path) -> bool {
-    path.is_absolute() && !path.exists()
+    path.is_absolute() && !may_exist(path)
 }
 
 /// The command, with the files that it reads from this machine.
@@ -137,7 +138,7 @@ fn call(mut line: Line) -> Result<Call> {
         uses_s3 |= value.as_encoded_bytes().starts_with(b"s3://");
         let path = Path::new(value);
         let is_input = INPUT_FILES.contains(&word.id.as_str()) && !is_on_server(path);
-        if is_input || (revokes_certificates && word.id == "names" && path.exists()) {
+        if is_input || (revokes_certificates && word.id == "names" && may_exist(path)) {
             *value = call.attach(path)?.into();
         }
     }

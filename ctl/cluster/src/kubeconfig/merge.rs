@@ -2,7 +2,6 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -45,7 +44,7 @@ pub fn run(args: &KubeconfigMergeArgs) -> Result<()> {
         None if listed.is_empty() => vec![default_file(sudo.as_ref())?],
         None => listed.clone(),
     };
-    let target = paths.iter().position(|path| path.exists()).unwrap_or(0);
+    let target = paths.iter().position(|path| kubeconfig_file::may_exist(path)).unwrap_or(0);
     if let Some(user) = sudo.as_ref().filter(|user| user.controls(&paths[target])) {
         user.drop_privileges()?;
     }
@@ -127,7 +126,7 @@ pub struct Lock(PathBuf);
 impl Lock {
     pub fn take(kubeconfig: &Path) -> Result<Self> {
         if let Some(directory) = kubeconfig.parent() {
-            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+            let created = util::fs::create_dir_all_with_mode(directory, 0o700);
             created.with_context(|| format!("create {}", directory.display()))?;
         }
         let (path, start) = (kubeconfig.with_added_extension("lock"), Instant::now());

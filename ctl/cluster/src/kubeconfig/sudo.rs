@@ -48,9 +48,13 @@ impl SudoUser {
 
     /// Whether the user could create or replace the file at `path` without sudo.
     pub fn controls(&self, path: &Path) -> bool {
-        let directory = path.ancestors().skip(1).find_map(|directory| directory.metadata().ok());
+        // In doubt they could, so that root does not follow their links.
+        let Ok(directory) = path.ancestors().skip(1).find_map(|it| util::fs::metadata(it).transpose()).transpose()
+        else {
+            return true;
+        };
         let is_writable = directory.is_some_and(|meta| meta.uid() == self.uid || meta.mode() & WRITABLE_BY_ALL != 0);
-        is_writable && (self.owns(path) || !path.exists())
+        is_writable && !util::fs::metadata(path).is_ok_and(|file| file.is_some_and(|meta| meta.uid() != self.uid))
     }
 
     /// Runs `work` while this process has only the user's rights to files.

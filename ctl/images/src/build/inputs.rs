@@ -16,10 +16,13 @@ impl BuildArgs {
     /// Fails unless the context is a directory.
     pub fn check_context(&self) -> Result<()> {
         let (context, name) = (&self.context, self.context.to_string_lossy());
-        if !context.is_dir() {
+        if !util::fs::is_dir(context)? {
             let is_remote = name == "-" || name.contains("://") || name.starts_with("git@");
             ensure!(!is_remote, "the context must be a local directory\nhint: clone or unpack it, and pass its path");
-            ensure!(!context.exists(), "the context {name} is not a directory\nhint: name a Dockerfile with -f FILE");
+            ensure!(
+                !util::fs::exists(context)?,
+                "the context {name} is not a directory\nhint: name a Dockerfile with -f FILE"
+            );
             bail!("the context {name} does not exist");
         }
         Ok(())
@@ -41,8 +44,11 @@ impl BuildArgs {
 
     /// Removes the file of `--iidfile`, so that a failed build does not leave the ID of an earlier one.
     pub fn remove_old_id(&self) -> Result<()> {
-        let Some(file) = self.iidfile.as_ref().filter(|file| file.is_file()) else { return Ok(()) };
-        std::fs::remove_file(file).with_context(|| format!("remove {}", file.display()))
+        let Some(file) = &self.iidfile else { return Ok(()) };
+        if util::fs::is_file(file)? {
+            util::fs::remove_file(file)?;
+        }
+        Ok(())
     }
 }
 

@@ -269,7 +269,7 @@ pub fn record_id(path: &Path, id: &str) -> Result<()> {
         staged.file().set_permissions(target.metadata()?.permissions())?;
         anyhow::Ok(staged.commit()?)
     };
-    if !path.is_file() {
+    if !util::fs::is_file(path)? {
         return Ok(());
     }
     write().with_context(|| format!("cannot add the cluster's ID to {}", path.display()))

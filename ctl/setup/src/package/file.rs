@@ -91,7 +91,7 @@ impl Package {
     fn verify(&self, actual: &str) -> Result<()> {
         let name = self.path.file_name().unwrap_or_default().to_string_lossy();
         for list in ["SHA256SUMS", &format!("{name}.sha256")].map(|list| self.path.with_file_name(list)) {
-            if !list.is_file() {
+            if !util::fs::is_file(&list)? {
                 continue;
             }
             let text = File::open(&list).and_then(|file| io::read_to_string(file.take(MAX_LIST_BYTES)));

@@ -123,13 +123,12 @@ impl Packages {
 
 /// The file itself, or the packages in a release directory.
 fn files(path: &Path) -> Result<Vec<PathBuf>> {
-    if !path.is_dir() {
+    if !util::fs::is_dir(path)? {
         return Ok(vec![path.to_owned()]);
     }
-    let entries = path.read_dir().with_context(|| format!("cannot read {}", path.display()))?;
-    let mut found: Vec<_> = entries.flatten().map(|it| it.path()).filter(|it| version_in_name(it).is_some()).collect();
+    let entries = util::fs::list(path)?.into_iter();
+    let found: Vec<_> = entries.map(|it| it.path).filter(|it| version_in_name(it).is_some()).collect();
     ensure!(!found.is_empty(), "{} contains no coxswain_*.deb and no coxswain-*.tar.gz", path.display());
-    found.sort();
     Ok(found)
 }
 

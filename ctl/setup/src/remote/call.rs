@@ -33,7 +33,7 @@ impl Input {
     pub(super) fn repeatable(&self) -> Result<Self> {
         match self {
             Self::Empty | Self::Spooled(_) => return Ok(self.clone()),
-            Self::File(path) if path.is_file() => return Ok(self.clone()),
+            Self::File(path) if util::fs::is_file(path)? => return Ok(self.clone()),
             Self::Stdin | Self::File(_) => {}
         }
         let mut input = self.open()?;

@@ -66,7 +66,9 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     if !args.words.is_empty() {
         bail!("unexpected arguments: {}", args.words.join(" "));
     }
-    if let Some(directory) = proxy.www.as_ref().filter(|directory| !directory.is_dir()) {
+    if let Some(directory) = &proxy.www
+        && !util::fs::is_dir(directory)?
+    {
         bail!("--www: {} is not a directory", directory.display());
     }
     if let Some(path) = socket.filter(|path| !path.is_empty()) {
@@ -142,7 +144,8 @@ fn not_found() -> Response<Body> {
 
 async fn static_file(directory: &Path, path: &str) -> Response<Body> {
     let mut file = directory.join(filter::normalize(&util::percent::decode_lossy(path)).trim_start_matches('/'));
-    if file.is_dir() {
+    // After an error, the read fails too.
+    if util::fs::is_dir(&file).unwrap_or(false) {
         file.push("index.html");
     }
     let Ok(bytes) = tokio::fs::read(&file).await else { return not_found() };

@@ -31,7 +31,7 @@ pub(super) fn load(args: &Args) -> Result<Value> {
     if !args.on_unless_off("merge") && kubeconfig::explicit_path(args).is_none() {
         bail!("if merge==false a precise file must be specified");
     }
-    paths.retain(|path| path.exists());
+    paths.retain(|path| crate::kubeconfig_file::may_exist(path));
     let mut merged = read(args)?.1;
     for path in paths.iter().skip(1) {
         let other = read_file(path)?;

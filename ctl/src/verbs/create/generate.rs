@@ -87,7 +87,7 @@ fn data(args: &Args) -> Result<Data> {
         if path.is_dir() {
             for entry in std::fs::read_dir(path).with_context(doing)? {
                 let entry = entry.with_context(doing)?.path();
-                if entry.is_file() {
+                if util::fs::is_file(&entry).with_context(doing)? {
                     data.push((file_name(&entry), std::fs::read(&entry).with_context(doing)?));
                 }
             }
