@@ -191,6 +191,7 @@ impl Packer<'_> {
 
 /// The first `limit` names in `dir` that sort after `after`, each once: a listing can repeat a name that is deleted and
 /// created meanwhile, and a restore refuses a repeated entry.
+#[expect(clippy::disallowed_methods, reason = "a Pod's directory can have any size")]
 pub(super) fn next_names(dir: &File, after: &OsStr, limit: usize) -> io::Result<BTreeSet<OsString>> {
     let mut names = BTreeSet::new();
     for entry in fs::read_dir(within(dir, ""))? {

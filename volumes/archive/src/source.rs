@@ -25,7 +25,7 @@ impl Root {
     pub fn open(storage: &Path, name: &str) -> Result<Self> {
         // An administrator may have linked a volume's own directory to another disk. No Pod can.
         let path = storage.join(name);
-        let identity = identity(&path);
+        let identity = identity(&path)?;
         let files = volume_image::open(&path).with_context(|| format!("open {}", path.display()))?;
         let dir = File::open(files.path()).with_context(|| format!("open {}", path.display()))?;
         Ok(Self { dir, path, identity, _files: files })
@@ -33,13 +33,13 @@ impl Root {
 
     /// Fails if the volume was moved or deleted since it was opened, because its files would only seem to be fewer.
     pub fn ensure_in_place(&self) -> Result<()> {
-        ensure!(identity(&self.path) == self.identity, "it was moved or deleted while it was read");
+        ensure!(identity(&self.path)? == self.identity, "it was moved or deleted while it was read");
         Ok(())
     }
 }
 
-fn identity(path: &Path) -> Option<(u64, u64)> {
-    fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino())).ok()
+fn identity(path: &Path) -> io::Result<Option<(u64, u64)>> {
+    Ok(util::fs::metadata(path)?.map(|metadata| (metadata.dev(), metadata.ino())))
 }
 
 /// A file's ctime, in nanoseconds since 1970.

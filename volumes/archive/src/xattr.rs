@@ -38,6 +38,7 @@ pub fn list(path: &Path, buffer: &mut Vec<u8>) -> io::Result<(Vec<ExtendedAttrib
                 found.push(ExtendedAttribute { name: name.to_bytes().to_vec(), value: buffer[..length].to_vec() });
             }
             Err(Errno::ENODATA | Errno::ENOENT) => {}
+            Err(errno @ (Errno::EIO | Errno::ENOMEM)) => return Err(errno.into()),
             _ => left_out += 1,
         }
     }

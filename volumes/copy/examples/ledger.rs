@@ -79,12 +79,12 @@ fn check(dir: &Path) -> Result<u64> {
     ensure!(expected.contains(&current), "the generation is {current} at step {last}");
     for generation in current - 2..=current {
         let link = dir.join(format!("links/{generation}"));
-        if generation < current || link.exists() {
+        if generation < current || util::fs::exists(&link)? {
             ensure!(generation_in(&link).ok() == Some(generation), "link {generation} is wrong at step {last}");
             let is_current = link.metadata()?.ino() == dir.join("current").metadata()?.ino();
             ensure!(is_current == (generation == current), "link {generation} is of another file");
         }
     }
-    ensure!(fs::read_dir(dir.join("links"))?.count() <= 4, "old links remain at step {last}");
+    ensure!(util::fs::list(dir.join("links"))?.len() <= 4, "old links remain at step {last}");
     Ok(last)
 }

@@ -121,7 +121,8 @@ impl Emitter<'_> {
         };
         let file = unless_gone(open_no_follow(&within(&directory, path.file_name().unwrap_or_default())))?;
         self.directory = Some((parent.to_owned(), directory));
-        Ok(file.filter(|file| file.metadata().is_ok_and(|metadata| metadata.is_file())))
+        let Some(file) = file else { return Ok(None) };
+        Ok(file.metadata()?.is_file().then_some(file))
     }
 }
 

@@ -19,6 +19,7 @@ mod survey;
 mod tests;
 mod tracker;
 mod tree;
+pub mod untrusted;
 mod walk;
 mod wire;
 
@@ -36,7 +37,7 @@ pub use self::capture::SMALL_ROUND;
 pub use self::feed::Feed;
 pub use self::mirror::{Head, Mirror, Update};
 pub use self::staging::remove_abandoned;
-pub use self::survey::{Size, Survey, measure, mounted_by, writers};
+pub use self::survey::{MOUNTS, Size, Survey, measure, mounted_by, writers};
 pub use self::tracker::{Round, Tracker};
 
 /// What a copy needs of its node.

@@ -1,8 +1,8 @@
 //! The temporary copy on the node's own disk: a directory with one file for each file of the replica.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -35,7 +35,7 @@ impl Staging {
         let copies = storage.join(COPIES);
         let create = || -> io::Result<Self> {
             let _creating = lock(storage)?;
-            DirBuilder::new().recursive(true).mode(0o700).create(&copies)?;
+            util::fs::create_dir_all_with_mode(&copies, 0o700)?;
             let dir = tempfile::tempdir_in(&copies)?;
             let (path, storage) = (dir.path().to_owned(), storage.to_owned());
             Ok(Self { _lock: lock(&path)?, dir: Some(dir), path, storage })
@@ -74,11 +74,11 @@ fn lock(dir: &Path) -> io::Result<File> {
     file.lock().map(|()| file)
 }
 
-/// Removes the temporary copies of processes that were killed, as far as possible.
+/// Removes the temporary copies of processes that were killed, as far as possible. The next copy retries the rest.
 pub fn remove_abandoned(storage: &Path) {
     let copies = storage.join(COPIES);
-    let Ok(entries) = fs::read_dir(&copies) else { return };
-    for path in entries.flatten().map(|entry| entry.path()) {
+    let Ok(entries) = util::fs::list(&copies) else { return };
+    for path in entries.into_iter().map(|entry| entry.path) {
         // With the outer lock, no other process is between creating its directory and locking it.
         let owned = lock(storage).and_then(|_creating| File::open(&path).map(|dir| dir.try_lock().map(|()| dir)));
         if let Ok(Ok(_owned)) = owned {

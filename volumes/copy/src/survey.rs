@@ -1,7 +1,8 @@
 //! Finds out whether volumes are idle, and how much of them was written recently. Its memory does not grow with them.
 
 use std::collections::{BTreeSet, HashSet};
-use std::fs::{self, Metadata};
+use std::fs::Metadata;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -15,7 +16,7 @@ use crate::walk::{Found, Step, walk};
 use crate::{Attempt, Spare};
 
 /// Below a Pod's directory, where its local volumes are mounted.
-const MOUNTS: &str = "volumes/kubernetes.io~local-volume";
+pub const MOUNTS: &str = "volumes/kubernetes.io~local-volume";
 /// A file that was written within this time is likely to be written during a copy.
 const RECENT: Duration = Duration::from_hours(24);
 /// The same where the disk has no room for more.
@@ -74,7 +75,7 @@ impl Survey {
     pub fn take(storage: &Path, pods: &Path, names: &[String]) -> Result<Self> {
         let open = |name: &String| Ok(Volume { name: name.clone(), root: Root::open(storage, name)? });
         let volumes: Vec<Volume> = names.iter().map(open).collect::<Result<_>>()?;
-        let has_writer = !writers(pods, names).is_empty();
+        let has_writer = !writers(pods, names)?.is_empty();
         let (mut previous, mut wait) = (None, FIRST_WAIT);
         loop {
             let started = (Instant::now(), stamps::now());
@@ -173,24 +174,27 @@ fn look(volumes: &[Volume], has_writer: bool, now: i128) -> Result<Walked> {
 }
 
 /// The mount points of these volumes in the directories of Pods, each with the UID of its Pod.
-fn mounts(pods: &Path, names: &[String]) -> Vec<(String, PathBuf)> {
+fn mounts(pods: &Path, names: &[String]) -> io::Result<Vec<(String, PathBuf)>> {
     let mut found = Vec::new();
-    for pod in fs::read_dir(pods).into_iter().flatten().flatten() {
-        let points = names.iter().map(|name| pod.path().join(MOUNTS).join(name)).filter(|point| point.exists());
-        found.extend(points.map(|point| (pod.file_name().to_string_lossy().into_owned(), point)));
+    for pod in util::fs::list(pods)? {
+        for point in names.iter().map(|name| pod.path.join(MOUNTS).join(name)) {
+            if util::fs::exists(&point)? {
+                found.push((pod.name.to_string_lossy().into_owned(), point));
+            }
+        }
     }
-    found
+    Ok(found)
 }
 
 /// The UIDs of the Pods that have a volume mounted. `pods` is the kubelet's directory of Pods.
-pub fn mounted_by(pods: &Path, volume: &str) -> Vec<String> {
-    mounts(pods, &[volume.to_owned()]).into_iter().map(|(uid, _)| uid).collect()
+pub fn mounted_by(pods: &Path, volume: &str) -> io::Result<Vec<String>> {
+    Ok(mounts(pods, &[volume.to_owned()])?.into_iter().map(|(uid, _)| uid).collect())
 }
 
-/// The UIDs of the Pods that have one of the volumes mounted for writing.
-pub fn writers(pods: &Path, volumes: &[String]) -> BTreeSet<String> {
+/// The UIDs of the Pods that have one of the volumes mounted, unless that mount is known to be read-only.
+pub fn writers(pods: &Path, volumes: &[String]) -> io::Result<BTreeSet<String>> {
     let is_read_only = |point: &Path| statvfs(point).is_ok_and(|mount| mount.flags().contains(FsFlags::ST_RDONLY));
-    mounts(pods, volumes).into_iter().filter(|(_, point)| !is_read_only(point)).map(|(uid, _)| uid).collect()
+    Ok(mounts(pods, volumes)?.into_iter().filter(|(_, point)| !is_read_only(point)).map(|(uid, _)| uid).collect())
 }
 
 /// About how large a volume's copy is.

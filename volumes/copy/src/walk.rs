@@ -58,6 +58,7 @@ pub fn walk(root: &File, name: &str, visit: Visit<'_>) -> Result<()> {
     directory(&Found { step: Step::Enter, name, depth: 0, metadata, tracking, dir: root }, visit)
 }
 
+#[expect(clippy::disallowed_methods, reason = "a Pod's directory can have any size")]
 fn directory(this: &Found<'_>, visit: Visit<'_>) -> Result<()> {
     ensure!(this.depth < MAX_DEPTH, "its directories are nested more than {MAX_DEPTH} deep");
     visit(this)?;

@@ -2,21 +2,25 @@
 //! leases with the standbys' nodes itself. So stopping `cox` neither stops an app nor lifts its fence.
 //!
 //! It kills and does not freeze, because several things thaw a Pod, among them its graceful termination.
+//!
+//! It remembers the leases and their Pods. While it cannot read them, it enforces what it read last.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs;
 use std::os::unix::process::{CommandExt as _, parent_id};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Context as _, Result};
 use extension::Query;
 use kubelet::Config;
-use kubelet_runtime::cgroup::{Layout, kill_all, processes};
+use kubelet_runtime::cgroup::{Layout, kill_all};
 use nix::sys::signal::SigSet;
 use volume_transfer::node::{TlsConnector, connect_directly};
 
+use crate::group::Group;
 use crate::lease::{self, Grantor, Lease};
 
 /// The first argument with which `cox` runs [`main`].
@@ -25,6 +29,8 @@ const OWNER: &str = "guard";
 /// The leases are checked when the first would end, within these limits.
 const SHORTEST_WAIT: Duration = Duration::from_millis(50);
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
+/// A lease that was never read counts as ended, so one failed read must not decide that.
+const READ_ATTEMPTS: usize = 3;
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 const RENEW_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -34,23 +40,27 @@ pub(crate) fn spawn(config: &Config, dir: &Path) -> Result<Child> {
     let mut command = Command::new(util::program::path());
     command.arg0(COMMAND).arg(COMMAND).arg(dir).args([&files.authority, &files.certificate, &files.key]);
     command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command.spawn().context("start the guard of the volumes' leases")
+}
+
+/// Has the guard join the containers' shims, so that it goes on when the service is frozen or killed.
+pub(crate) fn detach(config: &Config, guard: &Child) -> Result<()> {
     let layout = Layout::detect().context("find the cgroups")?;
-    let guard = command.spawn().context("start the guard of the volumes' leases")?;
-    // It joins the containers' shims, so that it goes on when the service is frozen or killed. With another container
-    // runtime their cgroup does not exist.
     for directory in layout.marker_directories(&format!("{}/shims", config.cgroup_root)) {
-        drop(fs::write(directory.join("cgroup.procs"), guard.id().to_string()));
+        // With another container runtime their cgroup does not exist.
+        let joined = util::fs::optional(fs::write(directory.join("cgroup.procs"), guard.id().to_string()));
+        joined.with_context(|| format!("join {}", directory.display()))?;
     }
-    Ok(guard)
+    Ok(())
 }
 
-/// Whether this guard has started to enforce the leases in `dir`.
-pub(crate) fn is_at_work(guard: &Child, dir: &Path) -> bool {
-    owner(dir) == Some(guard.id())
+/// Whether this guard runs, and has started to enforce the leases in `dir`.
+pub(crate) fn is_at_work(guard: &mut Child, dir: &Path) -> io::Result<bool> {
+    Ok(guard.try_wait()?.is_none() && owner(dir)? == Some(guard.id()))
 }
 
-fn owner(dir: &Path) -> Option<u32> {
-    fs::read_to_string(dir.join(OWNER)).ok()?.parse().ok()
+fn owner(dir: &Path) -> io::Result<Option<u32>> {
+    Ok(util::fs::read_to_string(dir.join(OWNER))?.and_then(|text| text.parse().ok()))
 }
 
 /// The guard. Its arguments are the node's directory of leases, and its files for TLS: authority, certificate and key.
@@ -70,23 +80,29 @@ fn run(dir: &Path, tls: [PathBuf; 3]) -> Result<()> {
     let (layout, parent, own) = (Layout::detect()?, parent_id(), std::process::id());
     let (runtime, renewed) = (tokio::runtime::Builder::new_current_thread().enable_all().build()?, dir.to_owned());
     std::thread::Builder::new().spawn(move || runtime.block_on(keep_renewing(&renewed, &tls)))?;
-    lease::replace(&dir.join(OWNER), own.to_string().as_bytes())?;
-    while owner(dir) == Some(own) {
-        let (leases, mut wait, mut has_processes) = (Lease::all(dir), LONGEST_WAIT, false);
+    let (mut leases, mut is_owner) = (BTreeMap::new(), false);
+    while !is_owner || owner(dir).map_or(true, |owner| owner == Some(own)) {
         let is_orphan = parent_id() != parent;
-        for lease in &leases {
-            let remaining = lease.remaining();
-            for pod in if remaining < LONGEST_WAIT || is_orphan { lease.pods() } else { Vec::new() } {
-                let directories = layout.directories(&pod.cgroup);
-                has_processes |= directories.first().is_some_and(|first| !processes(first).is_empty());
+        let is_current = (0..READ_ATTEMPTS).any(|_| refresh(&mut leases, dir, &layout));
+        // An earlier guard exits now, so this one must know all that it does.
+        if is_current && !is_owner {
+            lease::replace(&dir.join(OWNER), own.to_string().as_bytes())?;
+            is_owner = true;
+        }
+        let mut wait = LONGEST_WAIT;
+        for Known { end, pods } in leases.values_mut() {
+            let remaining = end.saturating_sub(lease::now());
+            for (cgroup, group) in pods {
                 wait = wait.min(remaining);
                 if remaining.is_zero() {
-                    kill_all(&directories);
+                    group.kill();
+                    kill_all(&layout.directories(cgroup));
                 }
             }
         }
         // Without cox no container starts, and the next cox publishes the leases again.
-        if is_orphan && !has_processes && owner(dir) == Some(own) {
+        let is_idle = || leases.values().flat_map(|lease| lease.pods.values()).all(Group::is_empty);
+        if is_orphan && is_current && is_idle() && owner(dir).is_ok_and(|owner| owner == Some(own)) {
             return Ok(fs::remove_dir_all(dir)?);
         }
         std::thread::sleep(wait.max(SHORTEST_WAIT));
@@ -94,12 +110,45 @@ fn run(dir: &Path, tls: [PathBuf; 3]) -> Result<()> {
     Ok(())
 }
 
+/// What was last read of a lease.
+#[derive(Default)]
+struct Known {
+    end: Duration,
+    /// By the path of the cgroup.
+    pods: BTreeMap<String, Group>,
+}
+
+/// Updates what can be read of the leases in `dir`, and keeps the rest. Returns whether all could be read.
+fn refresh(known: &mut BTreeMap<PathBuf, Known>, dir: &Path, layout: &Layout) -> bool {
+    let Ok(leases) = Lease::all(dir) else { return false };
+    known.retain(|path, _| leases.iter().any(|lease| lease.0 == *path));
+    let mut is_current = true;
+    for lease in leases {
+        let known = known.entry(lease.0.clone()).or_default();
+        // The Pods come first, because a new lease is granted before it gets any.
+        let pods = lease.pods();
+        is_current &= lease.end().map(|end| known.end = end).is_ok();
+        let Ok(pods) = pods else {
+            is_current = false;
+            continue;
+        };
+        known.pods.retain(|cgroup, _| pods.iter().any(|pod| pod.cgroup == *cgroup));
+        for pod in pods {
+            let Some(directory) = layout.directories(&pod.cgroup).into_iter().next() else { continue };
+            let group = known.pods.entry(pod.cgroup).or_default();
+            is_current &= Group::open(&directory).map(|opened| *group = opened).is_ok();
+        }
+    }
+    is_current
+}
+
 async fn keep_renewing(dir: &Path, [authority, certificate, key]: &[PathBuf; 3]) {
     loop {
         let next = tokio::time::Instant::now() + RENEW_INTERVAL;
         // The files are read each time, because the certificate is renewed.
-        if let Ok(tls) = kubelet::sharing::connector(authority, certificate, key) {
-            let leases = Lease::all(dir);
+        if let Ok(tls) = kubelet::sharing::connector(authority, certificate, key)
+            && let Ok(leases) = Lease::all(dir)
+        {
             let renewals = leases.iter().map(|lease| tokio::time::timeout(RENEW_TIMEOUT, renew(lease, &tls)));
             futures::future::join_all(renewals).await;
         }
@@ -112,4 +161,29 @@ async fn renew(lease: &Lease, tls: &TlsConnector) -> Result<()> {
     let query = Query::default().with("set", &fence.set).with("lease", &fence.lease);
     connect_directly(tls, &fence.standby, "fetch", &query).await?.receive(&|_| ()).await?;
     Ok(lease.grant(Grantor::Standby, asked)?)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_lease_that_cannot_be_read_keeps_its_end_and_its_pods() {
+        let dir = tempfile::tempdir().unwrap();
+        let (node, layout) = (dir.path().join("node"), Layout::V2 { root: dir.path().join("cgroups") });
+        let (lease, mut known) = (Lease(node.join("lease")), BTreeMap::new());
+        util::fs::create_dir_all(&lease.0).unwrap();
+        lease.grant(Grantor::Server, lease::now()).unwrap();
+        lease.add_pod("a", "/pod-a").unwrap();
+        let end = lease.end().unwrap();
+        assert!(refresh(&mut known, &node, &layout));
+        for path in [lease.0.join("server"), lease.0.join("pod-a"), node.clone()] {
+            fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).unwrap();
+            std::os::unix::fs::symlink(&path, &path).unwrap();
+            assert!(!refresh(&mut known, &node, &layout));
+            assert_eq!((known[&lease.0].end, known[&lease.0].pods.len()), (end, 1));
+        }
+        assert!(owner(&node).is_err());
+    }
 }

@@ -8,14 +8,13 @@
 //! | `LEASE/server`, `LEASE/standby` | Until when each has granted the lease |
 //! | `LEASE/pod-UID` | The cgroup of a Pod that needs the lease |
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::hash::Hasher as _;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use nix::libc;
@@ -26,8 +25,14 @@ const ROOT: &str = "/run/cox/leases";
 const POD_PREFIX: &str = "pod-";
 
 /// A grant is void after a reboot, also where `/run` outlives one.
-static BOOT: LazyLock<String> =
-    LazyLock::new(|| fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned());
+fn boot() -> io::Result<&'static str> {
+    static BOOT: OnceLock<String> = OnceLock::new();
+    if let Some(boot) = BOOT.get() {
+        return Ok(boot);
+    }
+    let text = util::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.unwrap_or_default();
+    Ok(BOOT.get_or_init(|| text.trim().to_owned()))
+}
 
 /// The order that the Pods of some volumes run only while their node has a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,9 +90,12 @@ pub struct Lease(pub PathBuf);
 
 impl Lease {
     /// All leases in a node's directory.
-    pub fn all(node: &Path) -> Vec<Self> {
-        let entries = fs::read_dir(node).into_iter().flatten().flatten();
-        entries.filter(|entry| entry.file_type().is_ok_and(|it| it.is_dir())).map(|entry| Self(entry.path())).collect()
+    pub fn all(node: &Path) -> io::Result<Vec<Self>> {
+        Ok(util::fs::list(node)?
+            .into_iter()
+            .filter(|entry| entry.kind.is_dir())
+            .map(|entry| Self(entry.path))
+            .collect())
     }
 
     /// Creates the directory if need be, and writes the fence unless it has that.
@@ -95,7 +103,7 @@ impl Lease {
         if self.fence().as_ref() == Some(fence) {
             return Ok(());
         }
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
+        util::fs::create_dir_all_with_mode(&self.0, 0o700)?;
         replace(&self.0.join("fence"), &serde_json::to_vec(fence)?)
     }
 
@@ -106,16 +114,21 @@ impl Lease {
     /// Records a renewal. `asked` is the time before the request, so the lease ends no later than its grantor assumes.
     pub fn grant(&self, by: Grantor, asked: Duration) -> io::Result<()> {
         let until = asked.saturating_add(LEASE_DURATION).as_millis();
-        replace(&self.0.join(by.file()), format!("{} {until}", *BOOT).as_bytes())
+        replace(&self.0.join(by.file()), format!("{} {until}", boot()?).as_bytes())
+    }
+
+    /// When it ends, by the clock of [`now`]. Zero if it was never granted.
+    pub fn end(&self) -> io::Result<Duration> {
+        let until = |by: Grantor| -> io::Result<Option<u64>> {
+            let (text, boot) = (util::fs::read_to_string(self.0.join(by.file()))?, boot()?);
+            Ok(text.and_then(|text| text.strip_prefix(boot)?.trim().parse().ok()))
+        };
+        Ok(Duration::from_millis(until(Grantor::Server)?.max(until(Grantor::Standby)?).unwrap_or(0)))
     }
 
     /// Zero if it has ended, or was never granted.
-    pub fn remaining(&self) -> Duration {
-        let until = |by: Grantor| {
-            let text = fs::read_to_string(self.0.join(by.file())).ok()?;
-            text.strip_prefix(&*BOOT)?.trim().parse().ok().map(Duration::from_millis)
-        };
-        until(Grantor::Server).max(until(Grantor::Standby)).unwrap_or_default().saturating_sub(now())
+    pub fn remaining(&self) -> io::Result<Duration> {
+        Ok(self.end()?.saturating_sub(now()))
     }
 
     pub fn add_pod(&self, uid: &str, cgroup: &str) -> io::Result<()> {
@@ -132,14 +145,15 @@ impl Lease {
     }
 
     /// The Pods that need the lease.
-    pub fn pods(&self) -> Vec<FencedPod> {
-        let read = |entry: fs::DirEntry| {
-            let uid = entry.file_name().to_str()?.strip_prefix(POD_PREFIX)?.to_owned();
+    pub fn pods(&self) -> io::Result<Vec<FencedPod>> {
+        let mut pods = Vec::new();
+        for entry in util::fs::list(&self.0)? {
+            let Some(uid) = entry.name.to_str().and_then(|name| name.strip_prefix(POD_PREFIX)) else { continue };
             // An empty path would be that of all processes.
-            let cgroup = fs::read_to_string(entry.path()).ok().filter(|cgroup| cgroup.contains("pod"))?;
-            Some(FencedPod { uid, cgroup })
-        };
-        fs::read_dir(&self.0).into_iter().flatten().flatten().filter_map(read).collect()
+            let cgroup = util::fs::read_to_string(&entry.path)?.filter(|cgroup| cgroup.contains("pod"));
+            pods.extend(cgroup.map(|cgroup| FencedPod { uid: uid.to_owned(), cgroup }));
+        }
+        Ok(pods)
     }
 }
 
@@ -157,12 +171,12 @@ mod tests {
     fn a_lease_lasts_from_the_latest_request_that_either_grantor_has_granted_since_boot() {
         let dir = tempfile::tempdir().unwrap();
         let lease = Lease(dir.path().to_owned());
-        assert!(lease.remaining().is_zero());
+        assert!(lease.remaining().unwrap().is_zero());
         lease.grant(Grantor::Server, now() - LEASE_DURATION).unwrap();
-        assert!(lease.remaining().is_zero(), "the response came too late");
+        assert!(lease.remaining().unwrap().is_zero(), "the response came too late");
         lease.grant(Grantor::Standby, now() + Duration::from_hours(1)).unwrap();
-        assert!(lease.remaining() > LEASE_DURATION);
+        assert!(lease.remaining().unwrap() > LEASE_DURATION);
         fs::write(dir.path().join("standby"), format!("another-boot {}", u64::MAX)).unwrap();
-        assert!(lease.remaining().is_zero());
+        assert!(lease.remaining().unwrap().is_zero());
     }
 }

@@ -4,11 +4,12 @@
 //! kills the Pods' processes when it ends. This module gives the guard its orders, renews a lease with the servers when
 //! the standby's node does not, and keeps containers from starting without one. A node without a fence runs none of it.
 
+mod group;
 pub mod guard;
 mod lease;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use util::file::{Durability, Replace, Temporary, sync_parent};
 use views::core::v1::PersistentVolume;
-use volume_copy::mounted_by;
+use volume_copy::{MOUNTS, mounted_by};
 use volume_transfer::relocate::may_hold_lease;
 use volume_transfer::standby::state_of;
 
@@ -35,8 +36,17 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const START_MARGIN: Duration = Duration::from_secs(2);
 
+/// Names the work for `cox status`.
+const DETACH: &str = "keep the guard of the volumes' leases running when cox stops";
+
+struct Guard {
+    process: Child,
+    /// Whether [`guard::detach`] has succeeded.
+    is_detached: bool,
+}
+
 /// The guard that this process has started. The lock also orders the changes of fences.
-static GUARD: Mutex<Option<Child>> = Mutex::new(None);
+static GUARD: Mutex<Option<Guard>> = Mutex::new(None);
 static ADDED: Notify = Notify::const_new();
 
 /// Holds a file for each fence, so that it applies after a reboot too.
@@ -45,12 +55,12 @@ fn stored_in(config: &Config) -> PathBuf {
 }
 
 fn stored(config: &Config) -> Result<Vec<Fence>> {
-    let entries = fs::read_dir(stored_in(config)).into_iter().flatten().flatten();
-    let read = |path: PathBuf| {
-        let fence = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        fence.with_context(|| format!("read {}", path.display()))
-    };
-    entries.map(|entry| entry.path()).filter(|path| path.extension().is_none()).map(read).collect()
+    let mut fences = Vec::new();
+    for entry in util::fs::list(stored_in(config))?.iter().filter(|entry| entry.path.extension().is_none()) {
+        let Some(bytes) = util::fs::read(&entry.path)? else { continue };
+        fences.push(serde_json::from_slice(&bytes).with_context(|| format!("read {}", entry.path.display()))?);
+    }
+    Ok(fences)
 }
 
 fn lease_of(config: &Config, fence: &Fence) -> Lease {
@@ -79,15 +89,16 @@ pub fn set(kubelet: &Inspector, volumes: &[String], fence: Option<&Fence>) -> Re
         let store = || {
             lease.publish(fence)?;
             // No failover relies on a lease before this node has confirmed it.
-            if !path.exists() {
+            if !util::fs::exists(&path)? {
                 lease.grant(Grantor::Server, lease::now())?;
             }
-            fs::create_dir_all(stored_in(config)).and_then(|()| sync_parent(&stored_in(config)))?;
+            util::fs::create_dir_all(stored_in(config)).and_then(|()| sync_parent(&stored_in(config)))?;
             let replace = Replace::private(Temporary::Reused(path.with_extension("new")), Durability::FileAndDirectory);
             replace.write(&path, &serde_json::to_vec(fence)?)
         };
-        store().with_context(|| format!("store the fence {}", path.display()))?;
+        // A write that fails may still leave the fence stored.
         ADDED.notify_one();
+        store().with_context(|| format!("store the fence {}", path.display()))?;
     }
     let is_replaced = |other: &&Fence| {
         fence.is_none_or(|fence| fence.lease != other.lease) && other.volumes.iter().any(|it| volumes.contains(it))
@@ -97,48 +108,78 @@ pub fn set(kubelet: &Inspector, volumes: &[String], fence: Option<&Fence>) -> Re
 }
 
 /// Brings the guard and its orders in line with the stored fences, and returns those.
-fn enforce(kubelet: &Inspector, guard: &mut Option<Child>) -> Result<Vec<Fence>> {
-    let (config, mut fences) = (kubelet.config(), Vec::new());
-    let (pods, dir) = (config.pods_dir(), lease::directory_of(&config.stored_pods_dir()));
+fn enforce(kubelet: &Inspector, guard: &mut Option<Guard>) -> Result<Vec<Fence>> {
+    let (config, mut fences, mut outcome) = (kubelet.config(), Vec::new(), Ok(()));
+    let dir = lease::directory_of(&config.stored_pods_dir());
     for fence in stored(config)? {
-        let users: Vec<String> = fence.volumes.iter().flat_map(|volume| mounted_by(&pods, volume)).collect();
-        if users.is_empty() && !fence.volumes.iter().any(|volume| config.storage_dir.join(volume).exists()) {
-            remove(config, &fence)?;
-            continue;
+        // A fence that fails stays, and the others still get their guard.
+        let published = publish(kubelet, &fence);
+        if !matches!(published, Ok(false)) {
+            fences.push(fence);
         }
-        let lease = lease_of(config, &fence);
-        let publish = || {
-            lease.publish(&fence)?;
-            for uid in &users {
-                kubelet.pausable(uid).map_or(Ok(()), |pod| lease.add_pod(uid, &pod.cgroup))?;
-            }
-            lease.pods().iter().filter(|pod| !users.contains(&pod.uid)).try_for_each(|pod| lease.remove_pod(&pod.uid))
-        };
-        publish().with_context(|| format!("write to {}", lease.0.display()))?;
-        fences.push(fence);
+        outcome = outcome.and(published.map(drop));
     }
-    for lease in Lease::all(&dir).iter().filter(|it| !fences.iter().any(|fence| it.0.ends_with(&fence.lease))) {
-        fs::remove_dir_all(&lease.0).with_context(|| format!("remove {}", lease.0.display()))?;
+    if !fences.is_empty() {
+        keep_guard(config, guard, &dir)?;
+    }
+    for lease in Lease::all(&dir)?.iter().filter(|it| !fences.iter().any(|fence| it.0.ends_with(&fence.lease))) {
+        util::fs::remove_dir_all(&lease.0)?;
     }
     if fences.is_empty() {
         // That ends a guard of an earlier process too.
         drop(fs::remove_dir_all(&dir));
         stop(guard);
-    } else if !guard.as_mut().is_some_and(|it| matches!(it.try_wait(), Ok(None)) && guard::is_at_work(it, &dir)) {
-        stop(guard);
-        let (started, child) = (lease::now(), guard.insert(guard::spawn(config, &dir)?));
-        while !guard::is_at_work(child, &dir) {
-            if !matches!(child.try_wait(), Ok(None)) || lease::now() - started > START_TIMEOUT {
-                bail!("the guard of the volumes' leases did not start");
-            }
-            std::thread::sleep(POLL);
-        }
+        config.failures.clear(DETACH);
     }
-    Ok(fences)
+    outcome.map(|()| fences)
 }
 
-fn stop(guard: &mut Option<Child>) {
-    drop(guard.take().map(|mut child| child.kill().and_then(|()| child.wait())));
+/// Writes a fence and its Pods for the guard. If its volumes have left the node, removes it and returns false.
+fn publish(kubelet: &Inspector, fence: &Fence) -> Result<bool> {
+    let (config, mut users, mut has_volume) = (kubelet.config(), Vec::new(), false);
+    for volume in &fence.volumes {
+        users.extend(mounted_by(&config.pods_dir(), volume)?);
+        has_volume = has_volume || !users.is_empty() || util::fs::exists(config.storage_dir.join(volume))?;
+    }
+    if !has_volume {
+        return remove(config, fence).map(|()| false);
+    }
+    let lease = lease_of(config, fence);
+    let write = || {
+        lease.publish(fence)?;
+        for uid in &users {
+            kubelet.pausable(uid).map_or(Ok(()), |pod| lease.add_pod(uid, &pod.cgroup))?;
+        }
+        lease.pods()?.iter().filter(|pod| !users.contains(&pod.uid)).try_for_each(|pod| lease.remove_pod(&pod.uid))
+    };
+    write().map(|()| true).with_context(|| format!("write to {}", lease.0.display()))
+}
+
+/// Returns when a guard of this process is at work. One that cannot be checked is left running.
+fn keep_guard(config: &Config, slot: &mut Option<Guard>, dir: &Path) -> Result<()> {
+    if let Some(guard) = slot
+        && !guard::is_at_work(&mut guard.process, dir)?
+    {
+        stop(slot);
+    }
+    let (started, guard) = match slot {
+        Some(guard) => (lease::now(), guard),
+        None => (lease::now(), slot.insert(Guard { process: guard::spawn(config, dir)?, is_detached: false })),
+    };
+    if !guard.is_detached {
+        guard.is_detached = config.failures.track(DETACH, guard::detach(config, &guard.process)).is_some();
+    }
+    while !guard::is_at_work(&mut guard.process, dir)? {
+        if guard.process.try_wait()?.is_some() || lease::now() - started > START_TIMEOUT {
+            bail!("the guard of the volumes' leases did not start");
+        }
+        std::thread::sleep(POLL);
+    }
+    Ok(())
+}
+
+fn stop(guard: &mut Option<Guard>) {
+    drop(guard.take().map(|Guard { mut process, .. }| process.kill().and_then(|()| process.wait())));
 }
 
 async fn enforce_now(kubelet: &Inspector) -> Result<Vec<Fence>> {
@@ -148,46 +189,51 @@ async fn enforce_now(kubelet: &Inspector) -> Result<Vec<Fence>> {
 
 /// Runs while the kubelet does. Without a fence it wakes no timer.
 pub async fn run(kubelet: Inspector) {
-    let (api, mut logged) = (Objects::new(kubelet.client()).with_timeout(SERVER_TIMEOUT), String::new());
+    let api = Objects::new(kubelet.client()).with_timeout(SERVER_TIMEOUT);
     loop {
-        match enforce_now(&kubelet).await {
-            Ok(fences) if fences.is_empty() => ADDED.notified().await,
-            Ok(fences) => {
-                futures::future::join_all(fences.iter().map(|fence| renew(kubelet.config(), &api, fence))).await;
-                tokio::time::sleep(TICK).await;
+        let (config, enforced) = (kubelet.config(), enforce_now(&kubelet).await);
+        let fences = match config.failures.track("enforce the leases of volumes", enforced) {
+            Some(fences) if fences.is_empty() => {
+                ADDED.notified().await;
+                continue;
             }
-            Err(error) => {
-                let error = client::error::message(&*error);
-                if error != std::mem::replace(&mut logged, error.clone()) {
-                    tracing::warn!(error, "cannot enforce the leases of volumes");
-                }
-                tokio::time::sleep(TICK).await;
-            }
+            Some(fences) => fences,
+            // One fence's failure must not let the leases of the others end.
+            None => stored(config).unwrap_or_default(),
+        };
+        let renewals = futures::future::join_all(fences.iter().map(|fence| renew(config, &api, fence))).await;
+        for error in renewals.into_iter().filter_map(Result::err) {
+            tracing::debug!(error = client::error::message(&*error), "cannot renew a lease with the servers");
         }
+        tokio::time::sleep(TICK).await;
     }
 }
 
 /// A read of the volumes renews the lease, because a failover changes them first and then waits for it to end. A node
 /// may read only the volumes of its Pods.
-async fn renew(config: &Config, api: &Objects, fence: &Fence) {
+async fn renew(config: &Config, api: &Objects, fence: &Fence) -> Result<()> {
     let (lease, asked) = (lease_of(config, fence), lease::now());
-    let mounted: Vec<_> = fence.volumes.iter().filter(|it| !mounted_by(&config.pods_dir(), it).is_empty()).collect();
-    if lease.remaining() > SERVER_RENEWAL || mounted.is_empty() {
-        return;
+    if lease.remaining()? > SERVER_RENEWAL {
+        return Ok(());
     }
-    let mut is_needed = false;
-    for name in mounted {
-        let Ok(stored) = api.get(&format!("/api/v1/persistentvolumes/{name}")).await else { return };
-        if !may_hold_lease(PersistentVolume::of(&stored), &fence.hostname) {
-            return;
+    let (mut is_mounted, mut is_needed) = (false, false);
+    for name in &fence.volumes {
+        if mounted_by(&config.pods_dir(), name)?.is_empty() {
+            continue;
         }
+        let stored = api.get(&format!("/api/v1/persistentvolumes/{name}")).await?;
+        if !may_hold_lease(PersistentVolume::of(&stored), &fence.hostname) {
+            return Ok(());
+        }
+        is_mounted = true;
         is_needed |= state_of(PersistentVolume::of(&stored)).is_some_and(|state| state.lease.is_some());
     }
-    let recorded =
-        if is_needed { lease.grant(Grantor::Server, asked).map_err(Into::into) } else { lift(config, fence) };
-    if let Err(error) = recorded {
-        tracing::debug!(error = client::error::message(&*error), "cannot record the renewal of a lease");
+    if is_needed {
+        lease.grant(Grantor::Server, asked)?;
+    } else if is_mounted {
+        lift(config, fence)?;
     }
+    Ok(())
 }
 
 fn lift(config: &Config, fence: &Fence) -> Result<()> {
@@ -199,16 +245,18 @@ fn lift(config: &Config, fence: &Fence) -> Result<()> {
 /// Returns when the guard knows the Pod with this UID, and the node has the leases of its volumes.
 pub async fn admit_start(kubelet: Inspector, pod: String) -> Result<()> {
     let (config, deadline) = (kubelet.config(), tokio::time::Instant::now() + START_TIMEOUT);
-    let is_used = |fence: &Fence| fence.volumes.iter().any(|it| mounted_by(&config.pods_dir(), it).contains(&pod));
+    let mounts = util::fs::list(config.pods_dir().join(&pod).join(MOUNTS))?;
+    let is_used = |fence: &Fence| mounts.iter().any(|mount| fence.volumes.iter().any(|it| mount.name == it.as_str()));
     // A fence that cannot be read may be that of any Pod with a volume.
-    let has_volume = config.pods_dir().join(&pod).join("volumes/kubernetes.io~local-volume").exists();
-    if !has_volume || !stored(config)?.iter().any(is_used) {
+    if mounts.is_empty() || !stored(config)?.iter().any(is_used) {
         return Ok(());
     }
     loop {
-        let leases = enforce_now(&kubelet).await?.into_iter().filter(is_used).map(|fence| lease_of(config, &fence));
-        let holds = |lease: Lease| lease.remaining() > START_MARGIN && lease.pods().iter().any(|it| it.uid == pod);
-        if leases.into_iter().all(holds) {
+        let mut holds_all = true;
+        for lease in enforce_now(&kubelet).await?.into_iter().filter(is_used).map(|fence| lease_of(config, &fence)) {
+            holds_all &= lease.remaining()? > START_MARGIN && lease.pods()?.iter().any(|it| it.uid == pod);
+        }
+        if holds_all {
             return Ok(());
         } else if tokio::time::Instant::now() > deadline {
             bail!("its volume may have failed over: neither the standby's node nor a server renews this node's lease");

@@ -44,8 +44,11 @@ impl Root {
 }
 
 /// Whether the volume at `path` is an image, and not a directory.
-pub fn is_image(path: &Path) -> bool {
-    path.symlink_metadata().is_ok_and(|metadata| metadata.is_file())
+///
+/// # Errors
+/// The path cannot be inspected.
+pub fn is_image(path: &Path) -> io::Result<bool> {
+    Ok(util::fs::symlink_metadata(path)?.is_some_and(|metadata| metadata.is_file()))
 }
 
 /// Gives access to the files of a volume, whether it is a directory or an image, and whether or not it is in use.
@@ -88,7 +91,7 @@ pub fn convert(path: &Path, bytes: u64) -> io::Result<()> {
         path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
     });
     // An image that did not replace the directory is useless. A directory must stay until its replacement is durable.
-    if converted.is_ok() || is_image(&scratch) {
+    if converted.is_ok() || matches!(is_image(&scratch), Ok(true)) {
         remove(&scratch)?;
     }
     converted
@@ -137,7 +140,7 @@ pub fn grow(image: &Path, bytes: u64) -> io::Result<()> {
 }
 
 fn grow_unmounted(device: &LoopDevice, blocks: u64) -> io::Result<()> {
-    if device.is_mounted() {
+    if device.is_mounted()? {
         return Err(io::Error::other(
             "this node cannot grow a mounted file system; the volume grows when its Pods restart",
         ));
@@ -174,9 +177,9 @@ fn run(command: &mut Command, highest_good_status: i32) -> io::Result<()> {
 }
 
 fn remove(path: &Path) -> io::Result<()> {
-    match fs::symlink_metadata(path) {
-        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(_) => Ok(()),
+    match util::fs::symlink_metadata(path)? {
+        Some(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
+        Some(_) => fs::remove_file(path),
+        None => Ok(()),
     }
 }

@@ -63,12 +63,13 @@ impl LoopDevice {
     }
 
     fn find(image: &fs::Metadata) -> io::Result<Option<Self>> {
-        for entry in fs::read_dir("/sys/block")? {
-            let entry = entry?;
-            if !entry.path().join("loop/backing_file").exists() {
+        // Without /sys, an empty list would not mean that the image has no device.
+        fs::metadata("/sys/block")?;
+        for entry in util::fs::list("/sys/block")? {
+            if !util::fs::exists(entry.path.join("loop/backing_file"))? {
                 continue;
             }
-            let device = match Self::open(&entry.file_name().to_string_lossy()) {
+            let device = match Self::open(&entry.name.to_string_lossy()) {
                 // It is being detached.
                 Err(error) if error.raw_os_error() == Some(libc::ENXIO) => continue,
                 other => other?,
@@ -122,15 +123,18 @@ impl LoopDevice {
     }
 
     /// Whether it is mounted in any namespace.
-    pub fn is_mounted(&self) -> bool {
-        File::options().read(true).custom_flags(libc::O_EXCL).open(&self.path).is_err()
+    pub fn is_mounted(&self) -> io::Result<bool> {
+        match File::options().read(true).custom_flags(libc::O_EXCL).open(&self.path) {
+            Err(error) if error.raw_os_error() == Some(libc::EBUSY) => Ok(true),
+            opened => opened.map(|_| false),
+        }
     }
 }
 
 /// The device's node, created if it is missing. A container's /dev has only the devices that existed at its start.
 fn device_node(name: &str) -> io::Result<PathBuf> {
     let path = Path::new("/dev").join(name);
-    if path.exists() {
+    if util::fs::exists(&path)? {
         return Ok(path);
     }
     let text = fs::read_to_string(format!("/sys/block/{name}/dev"))?;

@@ -39,7 +39,7 @@ struct Paused<'a> {
 /// Pauses all Pods that have one of the volumes mounted for writing. Blocks. See [`volume_copy::Host::pause`].
 pub fn pause<'a>(kubelet: &'a Inspector, volumes: &'a [String]) -> Result<Box<dyn Pause + 'a>> {
     let pausing = PAUSING.lock();
-    let writers = writers(&kubelet.config().pods_dir(), volumes);
+    let writers = writers(&kubelet.config().pods_dir(), volumes)?;
     let pods: Vec<PausablePod> = writers.iter().filter_map(|uid| kubelet.pausable(uid)).collect();
     let limits = pods.iter().map(|it| limit_of(&it.pod.name_any(), it.pod.annotations().get(MAX_PAUSE)));
     let Some(limit) = limits.collect::<Result<Vec<Duration>, Failure>>()?.into_iter().min() else {
@@ -82,7 +82,7 @@ impl Pause for Paused<'_> {
 
     fn resume(self: Box<Self>) -> Result<()> {
         let were_paused = self.pods.iter().all(PausablePod::is_still_paused);
-        let has_new_writer = !writers(&self.kubelet.config().pods_dir(), self.volumes).is_subset(&self.writers);
+        let has_new_writer = !writers(&self.kubelet.config().pods_dir(), self.volumes)?.is_subset(&self.writers);
         let (volumes, limit, elapsed) = (self.volumes.join(","), self.limit, self.started.elapsed());
         let stopping_ms = self.stopping.as_millis();
         drop(self);

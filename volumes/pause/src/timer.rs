@@ -19,6 +19,9 @@ pub const COMMAND: &str = "pause-timer";
 /// After the deadline the Pods are resumed again and again, because a stopped `cox` may yet pause them.
 const REPEAT: Duration = Duration::from_millis(100);
 
+/// How often the Pods are resumed at the end while that fails. If `cox` has died, nothing else does it.
+const FINAL_ATTEMPTS: usize = 100;
+
 /// Dropping it resumes the Pods once more, and waits for the process.
 pub(crate) struct Timer(Child);
 
@@ -65,14 +68,26 @@ fn run(args: &[String]) -> Result<()> {
     let input = io::stdin();
     nix::unistd::write(io::stdout(), &[0])?;
     nix::unistd::read(&input, &mut [0])?;
+    let resume = |cgroup: &String| match layout.set_frozen(cgroup, false) {
+        Ok(()) => true,
+        // The cgroup of a Pod that has ended is gone.
+        Err(error) => matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::Unsupported),
+    };
+    // Returns how many have failed.
+    let resume_all = || cgroups.iter().filter(|cgroup| !resume(cgroup)).count();
     loop {
         let timeout = PollTimeout::try_from(wait + Duration::from_millis(1))?;
-        let has_ended = poll(&mut [PollFd::new(input.as_fd(), PollFlags::POLLIN)], timeout) != Ok(0);
-        // The cgroup of a Pod that has ended is gone.
-        cgroups.iter().for_each(|cgroup| drop(layout.set_frozen(cgroup, false)));
-        if has_ended {
-            return Ok(());
+        if poll(&mut [PollFd::new(input.as_fd(), PollFlags::POLLIN)], timeout) != Ok(0) {
+            break;
         }
+        resume_all();
         wait = REPEAT;
     }
+    for _ in 0..FINAL_ATTEMPTS {
+        if resume_all() == 0 {
+            return Ok(());
+        }
+        std::thread::sleep(REPEAT);
+    }
+    anyhow::bail!("the Pods cannot be resumed")
 }

@@ -36,11 +36,11 @@ fn write(root_dir: &Path, storage: &Path, volume: &str, claim: &str) -> io::Resu
         return Ok(());
     }
     let folder = root_dir.join(FOLDER);
-    fs::create_dir_all(&folder)?;
+    util::fs::create_dir_all(&folder)?;
     let replace = Replace::private(Temporary::Random("."), Durability::FileAndDirectory);
     replace.write(&folder.join(volume), claim.as_bytes())?;
-    for name in fs::read_dir(&folder)?.flatten().map(|entry| entry.file_name()) {
-        if !name.as_encoded_bytes().starts_with(b".") && !storage.join(&name).exists() {
+    for name in util::fs::list(&folder)?.into_iter().map(|entry| entry.name) {
+        if !name.as_encoded_bytes().starts_with(b".") && !util::fs::exists(storage.join(&name))? {
             // Another Pod's start may have removed it already.
             drop(fs::remove_file(folder.join(name)));
         }

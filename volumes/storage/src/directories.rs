@@ -26,7 +26,7 @@ pub async fn make(config: &Config, name: &str) -> Result<PathBuf, String> {
     let path = config.storage_dir.join(checked(name)?);
     blocking(move || {
         let failed = |e: io::Error| format!("making {}: {e}", path.display());
-        fs::create_dir_all(&path).map_err(failed)?;
+        util::fs::create_dir_all(&path).map_err(failed)?;
         let mode = fs::metadata(&path).map_err(failed)?.permissions().mode() | 0o777;
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).map_err(failed)?;
         // The volume is known to the API after this: its directory must outlast a power cut.
@@ -42,7 +42,7 @@ pub async fn make(config: &Config, name: &str) -> Result<PathBuf, String> {
 /// The name is not valid, or this node cannot create or mount an image.
 pub async fn make_image(config: &Config, name: &str, bytes: u64) -> Result<PathBuf, String> {
     let path = config.storage_dir.join(checked(name)?);
-    if !volume_image::is_image(&path) {
+    if !volume_image::is_image(&path).map_err(|error| error.to_string())? {
         make(config, name).await?;
     }
     enforced::exclusively(path.clone(), move |path| enforced::convert(path, bytes)).await?;
@@ -54,7 +54,7 @@ pub async fn make_image(config: &Config, name: &str, bytes: u64) -> Result<PathB
 /// # Errors
 /// The name is not valid, or the image cannot grow now.
 pub async fn grow(config: &Config, name: &str, bytes: u64) -> Result<(), String> {
-    let grow = move |path: &Path| match volume_image::is_image(path) {
+    let grow = move |path: &Path| match volume_image::is_image(path).map_err(|error| error.to_string())? {
         true => volume_image::grow(path, bytes).map_err(|error| format!("growing {}: {error}", path.display())),
         false => Ok(()),
     };

@@ -1,8 +1,8 @@
 //! Keeps the images of `local-path` volumes whose size is enforced. A volume that was moved or restored arrives as a
 //! directory, and becomes an image before its first Pod mounts it.
 
-use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -36,22 +36,23 @@ pub(super) async fn prepare(
     volume: &PersistentVolume,
 ) -> Result<(), String> {
     let is_enforced = volume.annotations().get(api::local_path::ENFORCE_SIZE).is_some_and(|value| value == "true");
-    let Some(path) = local_storage::directory(config, volume).filter(|path| is_enforced && path.exists()) else {
+    let Some(path) = local_storage::directory(config, volume).filter(|_| is_enforced) else { return Ok(()) };
+    if !util::fs::exists(&path).map_err(|error| error.to_string())? {
         return Ok(());
-    };
+    }
     let capacity = volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()?.get("storage").cloned());
     let sizes = capacity.into_iter().chain(client::volumes::asked_text(claim));
     let bytes = sizes.filter_map(|size| u64::try_from(Quantity::parse(&size.0).ok()?.value()).ok()).max().unwrap_or(0);
     let pods = config.pods_dir();
     exclusively(path, move |path| {
-        if volume_image::is_image(path) {
+        if volume_image::is_image(path).map_err(|error| error.to_string())? {
             // The controller reports a failed expansion. The Pod can run with the old size.
             if let Err(error) = volume_image::grow(path, bytes) {
                 tracing::debug!(path = %path.display(), %error, "growing a volume failed");
             }
             return Ok(());
         }
-        if is_mounted_by_pod(&pods, path) { Ok(()) } else { convert(path, bytes) }
+        if is_mounted_by_pod(&pods, path).map_err(|error| error.to_string())? { Ok(()) } else { convert(path, bytes) }
     })
     .await
 }
@@ -63,9 +64,14 @@ pub(super) fn convert(path: &Path, bytes: u64) -> Result<(), String> {
 
 /// A Pod has the directory if it started before the annotation was set, or before the node was upgraded. It would lose
 /// its files in a conversion.
-fn is_mounted_by_pod(pods: &Path, directory: &Path) -> bool {
-    let identity = |path: &Path| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino())).ok();
-    let mount = Path::new("volumes/kubernetes.io~local-volume").join(directory.file_name().unwrap_or_default());
-    let own = identity(directory);
-    fs::read_dir(pods).into_iter().flatten().flatten().any(|pod| identity(&pod.path().join(&mount)) == own)
+fn is_mounted_by_pod(pods: &Path, directory: &Path) -> io::Result<bool> {
+    let identity = |path: &Path| util::fs::metadata(path).map(|found| found.map(|it| (it.dev(), it.ino())));
+    let mount = Path::new(volume_copy::MOUNTS).join(directory.file_name().unwrap_or_default());
+    let own = identity(directory)?;
+    for pod in util::fs::list(pods)? {
+        if identity(&pod.path.join(&mount))? == own {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

@@ -1,7 +1,7 @@
 //! Lists what `storage/` holds, so that a server can tell which of it no claim uses. All calls block.
 
-use std::fs;
 use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
 
 use volume_api::{DELETED_DIRECTORY, Inventory, standby};
 
@@ -9,27 +9,35 @@ use crate::deleted;
 
 const MAX_PATHS: usize = 20_000;
 
-fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+fn children(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    Ok(util::fs::list(directory)?.into_iter().map(|entry| entry.path).collect())
 }
 
-pub(crate) fn read(storage: &Path) -> Inventory {
+/// False only for a directory that is known to be empty.
+#[expect(clippy::disallowed_methods, reason = "a volume's directory can have any size")]
+fn holds_data(path: &Path) -> bool {
+    fs::read_dir(path).map_or(true, |mut entries| entries.next().is_some())
+}
+
+/// Fails rather than leave out what it cannot read.
+pub(crate) fn read(storage: &Path) -> io::Result<Inventory> {
     let mut paths = Vec::new();
-    for path in children(storage).take(MAX_PATHS) {
+    for path in children(storage)?.into_iter().take(MAX_PATHS) {
         match path.file_name().unwrap_or_default().to_string_lossy().as_ref() {
             // Temporary copies are removed by what made them.
             "lost+found" | ".copies" => {}
-            DELETED_DIRECTORY => paths.extend(deleted::remains(storage)),
-            standby::DIRECTORY => paths.extend(children(&path)),
-            ".transfers" => paths.extend(children(&path).filter(|it| it.extension().is_none_or(|it| it != "id"))),
-            name if name.starts_with("replaced-") && path.is_dir() => paths.extend(children(&path)),
+            DELETED_DIRECTORY => paths.extend(deleted::remains(storage)?),
+            standby::DIRECTORY => paths.extend(children(&path)?),
+            ".transfers" => {
+                paths.extend(children(&path)?.into_iter().filter(|it| it.extension().is_none_or(|it| it != "id")));
+            }
+            name if name.starts_with("replaced-") && util::fs::is_dir(&path)? => paths.extend(children(&path)?),
             _ => paths.push(path),
         }
     }
-    let holds_data = |path: &&PathBuf| fs::read_dir(path).map_or(true, |mut entries| entries.next().is_some());
     let relative = |path: &PathBuf| Some(path.strip_prefix(storage).ok()?.to_string_lossy().into_owned());
-    let paths = paths.iter().filter(holds_data).filter_map(relative).take(MAX_PATHS).collect();
-    Inventory { storage: storage.to_string_lossy().into_owned(), deleted: deleted::list(storage), paths }
+    let paths = paths.iter().filter(|path| holds_data(path)).filter_map(relative).take(MAX_PATHS).collect();
+    Ok(Inventory { storage: storage.to_string_lossy().into_owned(), deleted: deleted::list(storage)?, paths })
 }
 
 /// The disk space of a deleted volume, or of one of [`Inventory::paths`].

@@ -50,7 +50,9 @@ impl LocalStorage for Storage {
     ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             // After a restore of the cluster, a PersistentVolume can be older than the deletion of its files.
-            if kubelet::local_storage::directory(config, volume).is_some_and(|path| !path.exists()) {
+            if let Some(path) = kubelet::local_storage::directory(config, volume)
+                && !util::fs::exists(&path).map_err(|error| error.to_string())?
+            {
                 unused::restore(config.storage_dir.clone(), volume.name_any()).await?;
             }
             enforced::prepare(config, claim, volume).await?;

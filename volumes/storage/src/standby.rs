@@ -49,5 +49,6 @@ pub(crate) fn serve(kubelet: &Inspector, operation: &str, query: &Query) -> Resu
         "remove" => volume_fence::unset(kubelet, set).and_then(|()| standby::remove(node, set))?,
         other => bail!("this node does not know the operation {other:?}; upgrade cox on it"),
     }
-    Ok(Report { free: usable_space(node).context("read the free disk space")?, bytes, copies: standby::statuses(node) })
+    let free = usable_space(node).context("read the free disk space")?;
+    Ok(Report { free, bytes, copies: standby::statuses(node)? })
 }

@@ -32,7 +32,9 @@ pub(crate) async fn serve(config: &Config, Request { method, name, query }: &Req
             let erase = move || deleted::erase(&storage, &volume).map_err(|error| format!("erase {volume}: {error}"));
             blocking(erase).await.map(|()| json!({}))
         }
-        (&Method::GET | &Method::PUT, "unused", "list") => blocking(move || Ok(json!(inventory::read(&storage)))).await,
+        (&Method::GET | &Method::PUT, "unused", "list") => {
+            blocking(move || inventory::read(&storage).map_err(|error| error.to_string())).await.map(|it| json!(it))
+        }
         (&Method::GET, "unused", "size") => {
             let path = query.text("path").to_owned();
             blocking(move || inventory::size(&storage, &path)).await.map(|bytes| json!({"bytes": bytes}))
@@ -54,9 +56,12 @@ async fn keep(storage: PathBuf, record: Record) -> Result<(), String> {
     let path = storage.join(&record.volume);
     let keep = move |path: &Path| {
         remove_tree(&volume_image::scratch_path(path))?;
+        let mut is_repeated = false;
         loop {
             let Err(error) = deleted::keep(&storage, &record) else { return Ok(()) };
             match error.kind() {
+                // Nothing is erased for an error that does not last.
+                ErrorKind::StorageFull | ErrorKind::ResourceBusy if !is_repeated => is_repeated = true,
                 ErrorKind::StorageFull if deleted::free_space(&storage, 1) > 0 => {}
                 // The disk needs the room. Or the volume is a mount point, whose disk keeps the files.
                 ErrorKind::StorageFull | ErrorKind::ResourceBusy => return directories::remove_now(path),

@@ -35,8 +35,10 @@ impl Files {
     }
 
     /// The numbers of all files.
-    pub fn list(&self) -> io::Result<impl Iterator<Item = u64> + use<>> {
-        Ok(fs::read_dir(&self.dir)?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()))
+    #[expect(clippy::disallowed_methods, reason = "the names of millions of files would take too much memory")]
+    pub fn list(&self) -> io::Result<impl Iterator<Item = io::Result<u64>> + use<>> {
+        let number = |entry: fs::DirEntry| entry.file_name().to_str()?.parse().ok();
+        Ok(fs::read_dir(&self.dir)?.filter_map(move |entry| entry.map(number).transpose()))
     }
 
     /// Applying a sequence of changes again, after any part of it, gives the same files.

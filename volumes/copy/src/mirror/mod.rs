@@ -12,9 +12,9 @@ mod files;
 mod tests;
 
 use std::collections::HashSet;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -88,17 +88,22 @@ impl Mirror {
         let mut mirror =
             Self { dir: dir.to_owned(), files: Files::new(files.clone()), head: Head::read(dir)?, log: None };
         let mut recover = || {
-            if !files.exists() {
-                DirBuilder::new().recursive(true).mode(0o700).create(&files)?;
+            if !util::fs::exists(&files)? {
+                util::fs::create_dir_all_with_mode(&files, 0o700)?;
                 files.ancestors().take(3).try_for_each(sync_parent)?;
             }
-            if dir.join("next").exists() {
+            if util::fs::exists(dir.join("next"))? {
+                // The commit may have failed at this sync.
+                sync_parent(&dir.join("next"))?;
                 mirror.apply_log()?;
             }
             unless_missing(fs::remove_file(dir.join("log")))?;
             let last_file = mirror.last_file();
-            for file in mirror.files.list()?.filter(|file| *file > last_file) {
-                mirror.files.apply(Record::Remove { file })?;
+            for file in mirror.files.list()? {
+                let file = file?;
+                if file > last_file {
+                    mirror.files.apply(Record::Remove { file })?;
+                }
             }
             anyhow::Ok(())
         };
@@ -238,7 +243,7 @@ impl Mirror {
             };
             added.with_context(|| format!("create {:?}", entry.path.to_string_lossy()))
         })?;
-        ensure!(parent.join(volume).exists(), "there is no whole copy of volume {volume}");
+        ensure!(util::fs::exists(parent.join(volume))?, "there is no whole copy of volume {volume}");
         unpacker.finish().context("write the copy to the disk")
     }
 }

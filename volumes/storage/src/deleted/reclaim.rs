@@ -16,6 +16,8 @@ const FASTEST_WRITER: u64 = 4 << 30;
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 const SWEEP_SECONDS: i64 = 10 * 60;
+/// The wait after a failed sweep doubles from this.
+const RETRY_SECONDS: i64 = 2;
 /// Some file systems report freed space only after a moment.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 
@@ -37,18 +39,21 @@ impl Supply {
 
 /// Runs while the kubelet does. Without deleted volumes it only waits for one.
 pub(crate) async fn run(kubelet: Inspector) {
+    let mut retry = RETRY_SECONDS;
     loop {
         let storage = kubelet.config().storage_dir.clone();
         let directory = storage.join(DELETED_DIRECTORY);
         let is_empty = || matches!(directory.try_exists(), Ok(false));
-        let next_expiry = task::spawn_blocking(move || sweep(&storage, now())).await.ok().flatten();
-        if is_empty() {
+        let swept = crate::blocking(move || sweep(&storage, now()).map_err(|error| error.to_string())).await;
+        let swept = kubelet.config().failures.track("clean up deleted volumes", swept);
+        let wait = if swept.is_some() { SWEEP_SECONDS } else { retry };
+        retry = if swept.is_some() { RETRY_SECONDS } else { (retry * 2).min(SWEEP_SECONDS) };
+        if swept.is_some() && is_empty() {
             ADDED.notified().await;
             continue;
         }
-        // What could not be read or erased is tried again.
-        let next_expiry = next_expiry.unwrap_or(i64::MAX).min(now().saturating_add(SWEEP_SECONDS));
-        while now() < next_expiry && !is_empty() {
+        let next_expiry = swept.flatten().unwrap_or(i64::MAX).min(now().saturating_add(wait));
+        while now() < next_expiry && (swept.is_none() || !is_empty()) {
             let kubelet = kubelet.clone();
             let check = move || make_room(kubelet.config(), &kubelet.image_directory());
             let interval = task::spawn_blocking(check).await.ok().flatten().unwrap_or(MAX_INTERVAL);
@@ -64,7 +69,8 @@ pub(crate) fn now() -> i64 {
     jiff::Timestamp::now().as_second()
 }
 
-/// Erases volumes if the disk is short of space or inodes. Returns when to check again, unless no volume is left.
+/// Erases volumes if the disk is short of space or inodes. Returns when to check again, or `None` if it has nothing
+/// to erase or cannot tell.
 fn make_room(config: &Config, images: &Path) -> Option<Duration> {
     let storage = &config.storage_dir;
     kept(storage).next()?;
@@ -74,7 +80,7 @@ fn make_room(config: &Config, images: &Path) -> Option<Duration> {
     let inodes = Supply { free: disk.files_available(), total: disk.files() };
     // These are the kubelet's defaults, which also protect a disk that only has volumes.
     let (mut least_bytes, mut least_inodes) = ((bytes.total / 20).min(4 << 30), inodes.total / 20);
-    if is_same_disk(storage, &config.root_dir) || is_same_disk(storage, images) {
+    if is_same_disk(storage, &config.root_dir).ok()? || is_same_disk(storage, images).ok()? {
         let unsigned = |threshold: i64| u64::try_from(threshold).unwrap_or(0);
         least_bytes = unsigned(config.highest_disk_eviction_threshold(bytes.total.cast_signed()));
         least_inodes = unsigned(config.highest_inode_eviction_threshold(inodes.total.cast_signed()));

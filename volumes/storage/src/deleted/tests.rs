@@ -13,7 +13,7 @@ fn delete(storage: &Path, volume: &str, deleted: i64) {
 }
 
 fn names(storage: &Path) -> Vec<String> {
-    list(storage).into_iter().map(|record| record.volume).collect()
+    list(storage).unwrap().into_iter().map(|record| record.volume).collect()
 }
 
 #[test]
@@ -23,11 +23,11 @@ fn a_deleted_volume_returns_until_it_expires() {
     delete(storage, "pvc-a", 10);
     delete(storage, "pvc-b", 20);
     keep(storage, &Record { volume: "pvc-a".into(), ..Record::default() }).unwrap();
-    assert_eq!(sweep(storage, 109), Some(110), "a repeated request changes nothing");
-    assert_eq!(sweep(storage, 110), Some(120));
+    assert_eq!(sweep(storage, 109).unwrap(), Some(110), "a repeated request changes nothing");
+    assert_eq!(sweep(storage, 110).unwrap(), Some(120));
     assert!(!restore(storage, "pvc-a").unwrap());
     assert!(restore(storage, "pvc-b").unwrap() && restore(storage, "pvc-b").unwrap());
-    assert_eq!(sweep(storage, 999), None);
+    assert_eq!(sweep(storage, 999).unwrap(), None);
     assert!(storage.join("pvc-b/file").exists() && !storage.join(DELETED_DIRECTORY).exists());
 }
 
@@ -59,9 +59,9 @@ fn an_interrupted_step_leaves_the_whole_volume_or_nothing() {
     fs::remove_file(path_of(storage, "pvc-erased.json")).unwrap();
     fs::write(path_of(storage, "pvc-damaged.json"), "{").unwrap();
     assert!(!restore(storage, "pvc-erased").unwrap(), "some of its files may be missing");
-    assert_eq!(remains(storage), [path_of(storage, "pvc-erased")]);
-    sweep(storage, reclaim::now());
-    assert_eq!((names(storage), entries(storage).count()), (vec!["pvc-damaged".to_owned()], 2));
+    assert_eq!(remains(storage).unwrap(), [path_of(storage, "pvc-erased")]);
+    sweep(storage, reclaim::now()).unwrap();
+    assert_eq!((names(storage), entries(storage).unwrap().count()), (vec!["pvc-damaged".to_owned()], 2));
     assert!(storage.join("pvc-moved/file").exists());
 }
 
@@ -75,4 +75,16 @@ fn a_restore_replaces_nothing() {
     assert!(storage.join("pvc-a").is_file() && names(storage).is_empty());
     let mut entries = fs::read_dir(storage).unwrap().map(|entry| entry.unwrap().path());
     assert!(entries.any(|aside| aside.to_string_lossy().contains("/replaced-") && aside.join("pvc-a/file").exists()));
+}
+
+#[test]
+fn a_volume_whose_record_cannot_be_read_stays() {
+    let dir = tempfile::tempdir().unwrap();
+    let (storage, record) = (dir.path(), path_of(dir.path(), "pvc-a.json"));
+    delete(storage, "pvc-a", 10);
+    delete(storage, "pvc-b", 10);
+    fs::remove_file(&record).unwrap();
+    fs::create_dir(&record).unwrap();
+    assert!(list(storage).is_err() && sweep(storage, i64::MAX).is_err());
+    assert!(path_of(storage, "pvc-a/file").exists() && !path_of(storage, "pvc-b").exists());
 }

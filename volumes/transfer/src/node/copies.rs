@@ -4,22 +4,20 @@
 //! Both copies of a transfer are marked with its ID, and only a copy with the right mark is ever removed. So a late or
 //! repeated request cannot remove what another transfer has put there.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io::Read;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use util::file::{Durability, Replace, Temporary, sync_parent};
-use volume_copy::Mirror;
+use volume_copy::{MOUNTS, Mirror};
 
 use super::{Host, ended};
 use crate::archive::{Inventory, Unpacker, read_volume};
 
 /// The directory in `storage/` for marks and incomplete copies.
 const WORK: &str = ".transfers";
-/// Below a Pod's directory, where its local volumes are mounted.
-const MOUNTS: &str = "volumes/kubernetes.io~local-volume";
 
 pub struct Copies<'a> {
     pub host: &'a Host,
@@ -37,20 +35,24 @@ impl Copies<'_> {
         self.host.storage.join(WORK).join(format!("{}.{suffix}", self.volume))
     }
 
-    fn exists(&self) -> bool {
-        self.path().symlink_metadata().is_ok()
+    fn exists(&self) -> Result<bool> {
+        Ok(util::fs::symlink_metadata(self.path())?.is_some())
     }
 
     /// Whether a Pod has the volume mounted, even one that the API no longer has.
-    pub fn is_mounted(&self) -> bool {
-        let pods = fs::read_dir(&self.host.pods).into_iter().flatten().flatten();
-        let mut points = pods.map(|pod| pod.path().join(MOUNTS).join(self.volume));
-        let own = self.path().metadata().map(|own| (own.dev(), own.ino())).ok();
-        // After a reboot the directory is there with nothing mounted on it.
-        points.any(|point| match (point.metadata(), point.join("..").metadata()) {
-            (Ok(it), Ok(parent)) => Some((it.dev(), it.ino())) == own || it.dev() != parent.dev(),
-            _ => false,
-        })
+    pub fn is_mounted(&self) -> Result<bool> {
+        let own = util::fs::metadata(self.path())?.map(|own| (own.dev(), own.ino()));
+        for pod in util::fs::list(&self.host.pods)? {
+            let point = pod.path.join(MOUNTS).join(self.volume);
+            // After a reboot the directory is there with nothing mounted on it.
+            if let Some(it) = util::fs::metadata(&point)?
+                && let Some(parent) = util::fs::metadata(point.join(".."))?
+                && (Some((it.dev(), it.ino())) == own || it.dev() != parent.dev())
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Makes the node's copy part of this transfer.
@@ -62,8 +64,8 @@ impl Copies<'_> {
         replace.write(&path, self.id.as_bytes()).with_context(|| format!("write {}", path.display()))
     }
 
-    pub fn is_marked(&self) -> bool {
-        fs::read(self.work("id")).is_ok_and(|id| id == self.id.as_bytes())
+    pub fn is_marked(&self) -> Result<bool> {
+        Ok(util::fs::read(self.work("id"))?.is_some_and(|id| id == self.id.as_bytes()))
     }
 
     /// Extracts an archive of the volume `name` beside this one, and syncs it. Returns how many extended attributes
@@ -97,11 +99,10 @@ impl Copies<'_> {
 
     /// Puts the staged copy in place. Returns where an earlier one went.
     pub fn install(&self) -> Result<Option<PathBuf>> {
-        ensure!(!self.is_mounted(), "a Pod still has the volume mounted");
+        ensure!(!self.is_mounted()?, "a Pod still has the volume mounted");
         ended::check(self.volume, self.id)?;
         // The rename replaces an empty directory in one step.
-        let is_empty = fs::read_dir(self.path()).is_ok_and(|mut entries| entries.next().is_none());
-        let aside = if is_empty && !self.path().is_symlink() { None } else { self.move_aside()? };
+        let aside = if is_empty_directory(&self.path())? { None } else { self.move_aside()? };
         (self.host.fault_point)("volume moved aside");
         self.mark()?;
         rename(&self.work("new").join(self.volume), &self.path())?;
@@ -110,12 +111,12 @@ impl Copies<'_> {
 
     /// Gives the staged copy of `original` this volume's name, unless an earlier attempt has done that.
     pub fn install_clone(&self, original: &str) -> Result<()> {
-        if self.exists() { Ok(()) } else { rename(&self.work("new").join(original), &self.path()) }
+        if self.exists()? { Ok(()) } else { rename(&self.work("new").join(original), &self.path()) }
     }
 
     /// Ends the transfer on the node whose copy stays. Fails if there is none, so that the other one stays.
     pub fn keep(&self) -> Result<()> {
-        ensure!(self.exists(), "{} does not exist", self.path().display());
+        ensure!(self.exists()?, "{} does not exist", self.path().display());
         self.clean()?;
         self.unmark()
     }
@@ -124,12 +125,14 @@ impl Copies<'_> {
     /// moving it aside.
     pub fn keep_alone(&self) -> Result<()> {
         self.clean()?;
-        if self.is_marked() {
+        if self.is_marked()? {
             let (storage, suffix) = (&self.host.storage, format!("Z-{:.4}", self.id));
-            let entries = fs::read_dir(storage).with_context(|| format!("read {}", storage.display()))?;
-            let dirs = entries.flatten().map(|it| it.path()).filter(|it| it.to_string_lossy().ends_with(&suffix));
+            let dirs = util::fs::list(storage)?
+                .into_iter()
+                .map(|it| it.path)
+                .filter(|it| it.to_string_lossy().ends_with(&suffix));
             if let Some(dir) = dirs.max() {
-                if !self.exists() && dir.join(self.volume).exists() {
+                if !self.exists()? && util::fs::exists(dir.join(self.volume))? {
                     rename(&dir.join(self.volume), &self.path())?;
                 }
                 // This fails, as it should, if the directory still holds replaced data.
@@ -143,8 +146,8 @@ impl Copies<'_> {
     pub fn discard(&self, keeps_data: bool) -> Result<Option<PathBuf>> {
         self.clean()?;
         let mut aside = None;
-        if self.is_marked() && self.exists() {
-            ensure!(!self.is_mounted(), "a Pod still has the volume mounted");
+        if self.is_marked()? && self.exists()? {
+            ensure!(!self.is_mounted()?, "a Pod still has the volume mounted");
             if keeps_data {
                 aside = self.move_aside()?;
             } else {
@@ -165,7 +168,7 @@ impl Copies<'_> {
 
     fn unmark(&self) -> Result<()> {
         let path = self.work("id");
-        if self.is_marked() {
+        if self.is_marked()? {
             let removed = fs::remove_file(&path).and_then(|()| sync_parent(&path));
             removed.with_context(|| format!("remove {}", path.display()))?;
         }
@@ -174,7 +177,7 @@ impl Copies<'_> {
 
     fn move_aside(&self) -> Result<Option<PathBuf>> {
         // An empty directory is not worth keeping.
-        if !self.exists() || fs::remove_dir(self.path()).is_ok() {
+        if !self.exists()? || fs::remove_dir(self.path()).is_ok() {
             return Ok(None);
         }
         let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
@@ -185,8 +188,15 @@ impl Copies<'_> {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "a volume's directory can have any size")]
+fn is_empty_directory(path: &Path) -> Result<bool> {
+    let first = || fs::read_dir(path)?.next().transpose();
+    Ok(util::fs::symlink_metadata(path)?.is_some_and(|found| found.is_dir())
+        && first().with_context(|| format!("list {}", path.display()))?.is_none())
+}
+
 fn create_private(dir: &Path) -> Result<()> {
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir).and_then(|()| sync_parent(dir));
+    let created = util::fs::create_dir_all_with_mode(dir, 0o700).and_then(|()| sync_parent(dir));
     created.with_context(|| format!("create {}", dir.display()))
 }
 
@@ -278,6 +288,17 @@ mod tests {
         fs::create_dir_all(late.work("new").join("pvc-1")).unwrap();
         ended::record("pvc-1", "late");
         assert!(late.mark().is_err() && late.install().is_err());
+        assert_eq!(fs::read_to_string(host.storage.join("pvc-1/file")).unwrap(), "first");
+    }
+
+    #[test]
+    fn a_copy_stays_while_the_pods_cannot_be_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        let host = host(dir.path());
+        receive(&host, "a", "first");
+        std::os::unix::fs::symlink(&host.pods, &host.pods).unwrap();
+        assert!(Copies { host: &host, volume: "pvc-1", id: "a" }.discard(false).is_err());
+        assert!(volume_copy::mounted_by(&host.pods, "pvc-1").is_err());
         assert_eq!(fs::read_to_string(host.storage.join("pvc-1/file")).unwrap(), "first");
     }
 }

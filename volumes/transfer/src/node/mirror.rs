@@ -9,7 +9,7 @@ use anyhow::{Result, bail, ensure};
 use json::{Value, json};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use volume_copy::{Feed, Host as _, Mirror, SMALL_ROUND, Survey, Update};
+use volume_copy::{Feed, Head, Host as _, Mirror, SMALL_ROUND, Survey, Update};
 
 use super::copies::Copies;
 use super::instant::Node;
@@ -68,7 +68,11 @@ pub(super) fn follow(
 /// The source's part of the move with this ID.
 pub(super) fn send_until_marked(feed: &mut Feed<'_>, node: &Node<'_>, id: &str) -> Result<Value> {
     let checked = Mutex::new(Instant::now());
-    let are_marked = || node.volumes.iter().all(|volume| Copies { host: node.host, volume, id }.is_marked());
+    let are_marked = || {
+        node.volumes
+            .iter()
+            .try_fold(true, |all, volume| anyhow::Ok(all && Copies { host: node.host, volume, id }.is_marked()?))
+    };
     // A round asks for each file and block.
     let is_interrupted = || {
         let mut checked = checked.lock();
@@ -76,10 +80,11 @@ pub(super) fn send_until_marked(feed: &mut Feed<'_>, node: &Node<'_>, id: &str) 
         if is_due {
             *checked = Instant::now();
         }
-        is_due && are_marked()
+        // The loop below reports an error that lasts.
+        is_due && matches!(are_marked(), Ok(true))
     };
     let mut rounds = 0;
-    while !are_marked() {
+    while !are_marked()? {
         node.volumes.iter().try_for_each(|volume| ended::check(volume, id))?;
         let started = Instant::now();
         let Some(round) = feed.catch_up(node, &is_interrupted)? else { break };
@@ -87,7 +92,7 @@ pub(super) fn send_until_marked(feed: &mut Feed<'_>, node: &Node<'_>, id: &str) 
         if rounds >= MAX_ROUNDS || rounds > 1 && round.bytes < SMALL_ROUND {
             feed.report_caught_up()?;
             let next = Instant::now() + REST.max(started.elapsed());
-            while Instant::now() < next && !are_marked() {
+            while Instant::now() < next && !are_marked()? {
                 node.check()?;
                 std::thread::sleep(POLL);
             }
@@ -111,7 +116,8 @@ pub(super) fn send_until_marked(feed: &mut Feed<'_>, node: &Node<'_>, id: &str) 
 pub(super) fn receive(all: &[Copies<'_>], set: &str, client: &Channel, source: &Channel) -> Result<Value> {
     let Some(first) = all.first() else { bail!("no volume is named") };
     first.clean()?;
-    let borrowed = standby::borrow(first.host, set)?;
+    // Without a readable standby copy, the move copies everything.
+    let borrowed = standby::borrow(first.host, set)?.filter(|it| matches!(Head::read(&it.dir), Ok(Some(_))));
     let dir = borrowed.as_ref().map_or_else(|| first.mirror_path(), |it| it.dir.clone());
     let progress = |bytes: u64| {
         client.moved.store(bytes, Relaxed);
@@ -144,7 +150,8 @@ pub(super) fn receive(all: &[Copies<'_>], set: &str, client: &Channel, source: &
 /// Makes volumes of the standby copy of `set`.
 pub(super) fn promote(all: &[Copies<'_>], set: &str) -> Result<Value> {
     let Some(first) = all.first() else { bail!("no volume is named") };
-    let Some(borrowed) = standby::borrow(first.host, set)? else { bail!("the node has no whole standby copy") };
+    let Some(borrowed) = standby::borrow(first.host, set)? else { bail!("no standby copy is named") };
+    ensure!(Head::read(&borrowed.dir)?.is_some(), "the node has no whole standby copy");
     let mirror = Mirror::open(&borrowed.dir)?;
     for copies in all {
         // An app without an attribute is better than none.

@@ -186,11 +186,11 @@ fn run(copies: &Copies<'_>, request: &Request, channel: &Channel, input: &Channe
     let (storage, has) = (&copies.host.storage, |flag: &str| request.query.text(flag) == "true");
     match &*request.route {
         "inspect" => {
-            let exists = copies.path().exists();
+            let exists = util::fs::exists(copies.path())?;
             let measured = (exists && has("measure")).then(|| measure(storage, copies.volume)).transpose()?;
             let Size { bytes, entries } = measured.unwrap_or_default();
             let (path, free) = (copies.path().display().to_string(), space::usable(copies.host)?);
-            let pods = mounted_by(&copies.host.pods, copies.volume);
+            let pods = mounted_by(&copies.host.pods, copies.volume)?;
             Ok(json!(Inspected { path, exists, bytes, entries, free, pods, clones: true, mirrors: true }))
         }
         "read" | "fetch" if !request.query.text("instant").is_empty() => {
@@ -199,7 +199,7 @@ fn run(copies: &Copies<'_>, request: &Request, channel: &Channel, input: &Channe
         "read" | "fetch" => send(copies, channel),
         "mark" => {
             let deadline = Instant::now() + WAIT;
-            while copies.is_mounted() {
+            while copies.is_mounted()? {
                 ended::check(copies.volume, copies.id)?;
                 ensure!(Instant::now() < deadline, "a Pod still has the volume mounted");
                 std::thread::sleep(POLL);

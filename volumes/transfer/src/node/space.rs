@@ -38,7 +38,10 @@ pub fn make_room(host: &Host, bytes: u64) -> io::Result<bool> {
 
 /// The free bytes above the eviction threshold, if `more` were free.
 fn free(host: &Host, more: u64) -> io::Result<u64> {
-    let open = |dir: &Path| File::open(dir.ancestors().find(|path| path.exists()).unwrap_or(dir));
+    let open = |dir: &Path| {
+        let nearest = dir.ancestors().find_map(|path| util::fs::optional(File::open(path)).transpose());
+        nearest.unwrap_or_else(|| File::open(dir))
+    };
     let storage = open(&host.storage)?;
     let disk = nix::sys::statvfs::fstatvfs(&storage)?;
     // A file system without a size, such as ramfs, reports no blocks at all.

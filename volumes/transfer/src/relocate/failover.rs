@@ -68,7 +68,7 @@ impl Session<'_> {
         let first = self.volume_of(claim).await?;
         let has_standby = state_of(PersistentVolume::of(&first)).is_some_and(|state| state.place.is_some());
         ensure!(has_standby, "it has no standby copy\nhint: `cox volume restore` brings it back from a backup");
-        let started = Instant::now();
+        let (started, mut cause) = (Instant::now(), String::new());
         let (stored, nodes) = loop {
             let (stored, nodes) = (self.volume_of(claim).await?, self.nodes().await?);
             let volume = PersistentVolume::of(&stored);
@@ -80,7 +80,9 @@ impl Session<'_> {
                 ensure!(started.elapsed() < OTHER_FAILOVER_TIMEOUT, "another command is transferring the volume");
             } else if is_lost(find(&nodes, home).ok()) {
                 break (stored, nodes);
-            } else if let Ok(Ok(found)) = tokio::time::timeout(PROBE_TIMEOUT, self.inspect(volume, home, false)).await {
+            } else if let Ok(probed) = tokio::time::timeout(PROBE_TIMEOUT, self.inspect(volume, home, false)).await
+                && let Ok(found) = probed.map_err(|error| cause = format!(" ({})", client::error::message(&*error)))
+            {
                 // A node without the directory has no writer either, as after its disk was replaced.
                 if !found.exists {
                     break (stored, nodes);
@@ -92,8 +94,8 @@ impl Session<'_> {
                 );
             } else if started.elapsed() > DETECTION_TIMEOUT {
                 bail!(
-                    "node {home} does not respond, but its machine does, and may still run the Pod\nhint: turn the \
-                     machine off, or run `kubectl taint node {home} node.kubernetes.io/out-of-service=:NoExecute` \
+                    "node {home} does not respond, but its machine does, and may still run the Pod{cause}\nhint: turn \
+                     the machine off, or run `kubectl taint node {home} node.kubernetes.io/out-of-service=:NoExecute` \
                      if you are sure that its Pods have stopped"
                 );
             }
@@ -162,7 +164,9 @@ impl Session<'_> {
             }
             let report = ask(&self.api.with_timeout(STATUS_TIMEOUT), &place.node, "status", &Query::default()).await?;
             let Some(copy) = report.copy(&place.set).filter(|copy| copy.has(volume.metadata().name())) else {
-                problem.get_or_insert(format!("its first standby copy on node {} is not complete", place.node));
+                let why = report.copy(&place.set).and_then(|copy| copy.error.as_ref());
+                let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+                problem.get_or_insert(format!("its first standby copy on node {} is not complete{why}", place.node));
                 continue;
             };
             let mut volumes = self.volumes().await?;

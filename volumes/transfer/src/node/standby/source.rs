@@ -42,10 +42,11 @@ static SOURCES: Mutex<BTreeMap<String, Assigned>> = Mutex::new(BTreeMap::new());
 
 /// Lets a node fetch a set. Any other set with one of its volumes is no longer sent.
 pub fn assign_source(host: &Host, set: &str, source: Source) -> Result<()> {
+    let may_exist = |volume: &String| !matches!(util::fs::exists(host.storage.join(volume)), Ok(false));
     let mut sources = SOURCES.lock();
     sources.retain(|other, Assigned { source: known, .. }| match other == set {
         true => (&known.volumes, &known.reader) == (&source.volumes, &source.reader),
-        false => known.volumes.iter().all(|it| !source.volumes.contains(it) && host.storage.join(it).exists()),
+        false => known.volumes.iter().all(|it| !source.volumes.contains(it) && may_exist(it)),
     });
     if let Some(assigned) = sources.get_mut(set) {
         assigned.source = source;
@@ -76,7 +77,7 @@ pub(super) async fn serve(host: Host, set: &str, client: &str, channel: &Arc<Cha
 fn update_forever(feed: &mut Feed<'_>, node: &Node<'_>, set: &str) -> Result<Value> {
     let mut failures = 0;
     loop {
-        let (started, before) = (Instant::now(), writers(&node.host.pods, node.volumes));
+        let (started, before) = (Instant::now(), writers(&node.host.pods, node.volumes)?);
         failures = if feed.update(node)? { 0 } else { (failures + 1).min(u32::BITS - 1) };
         tracing::debug!(set, failures, ms = started.elapsed().as_millis(), "updated a standby copy");
         loop {
@@ -85,7 +86,7 @@ fn update_forever(feed: &mut Feed<'_>, node: &Node<'_>, set: &str) -> Result<Val
             let interval = SOURCES.lock().get(set).context("the standby was removed")?.source.interval;
             let wait = interval.saturating_mul(1 << failures).min(MAX_BACKOFF.max(interval));
             // What a Pod wrote last is sent at once, because its node may be shutting down.
-            if started.elapsed() >= wait || !before.is_subset(&writers(&node.host.pods, node.volumes)) {
+            if started.elapsed() >= wait || !before.is_subset(&writers(&node.host.pods, node.volumes)?) {
                 break;
             }
         }

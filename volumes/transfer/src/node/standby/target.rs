@@ -1,10 +1,9 @@
 //! Keeps the standby copies in `storage/.standby/SET/`, and renews the leases of their volumes' nodes.
 
-use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -101,7 +100,7 @@ fn record_lease(dir: &Path, set: &str, target: &Target) -> Result<()> {
     if fs::read_to_string(dir.join(LEASE)).is_ok_and(|known| known == text) {
         return Ok(());
     }
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    util::fs::create_dir_all_with_mode(dir, 0o700)?;
     write(&dir.join(LEASE), &text)
 }
 
@@ -128,7 +127,8 @@ pub fn revoke(host: &Host, set: &str, lease: &str) -> Result<()> {
 /// Fails unless `client` holds the set's lease.
 pub(super) async fn renew(host: &Host, set: &str, lease: &str, client: &str) -> Result<()> {
     let granted = tokio::fs::read_to_string(dir_of(host, set).join(LEASE)).await;
-    ensure!(granted.is_ok_and(|granted| granted == format!("{lease} {client}")), "{client} does not hold the lease");
+    let granted = util::fs::optional(granted).context("read the lease")?;
+    ensure!(granted.is_some_and(|granted| granted == format!("{lease} {client}")), "{client} does not hold the lease");
     update(set, |progress| progress.renewed = Some(Instant::now()));
     Ok(())
 }
@@ -229,10 +229,9 @@ impl Drop for Borrowed {
     }
 }
 
-/// Interrupts the updates of a set's copy. `None` if `set` is empty, or the node has no whole copy of it. Blocks.
+/// Interrupts the updates of a set's copy. `None` if `set` is empty. The copy need not be whole. Blocks.
 pub fn borrow(host: &Host, set: &str) -> Result<Option<Borrowed>> {
-    let borrowed = (!set.is_empty()).then(|| Borrowed::acquire(host, set)).transpose()?;
-    Ok(borrowed.filter(|it| matches!(Head::read(&it.dir), Ok(Some(_)))))
+    (!set.is_empty()).then(|| Borrowed::acquire(host, set)).transpose()
 }
 
 pub(super) fn remove(host: &Host, set: &str) -> Result<()> {
@@ -245,7 +244,7 @@ pub(super) fn remove(host: &Host, set: &str) -> Result<()> {
     let removed = borrowed.dir.with_extension("removed");
     let remove = || {
         (host.remove_tree)(&removed)?;
-        if borrowed.dir.exists() {
+        if util::fs::exists(&borrowed.dir)? {
             fs::rename(&borrowed.dir, &removed).and_then(|()| sync_parent(&removed))?;
         }
         (host.remove_tree)(&removed)
@@ -255,24 +254,30 @@ pub(super) fn remove(host: &Host, set: &str) -> Result<()> {
 
 /// Removes the copy from which the transfer with this ID has made volumes, if there is one. Blocks.
 pub fn remove_promoted(host: &Host, id: &str) -> Result<()> {
-    let is_promoted = |set: &String| fs::read(dir_of(host, set).join(PROMOTED)).is_ok_and(|it| it == id.as_bytes());
-    sets_on_disk(host).filter(is_promoted).try_for_each(|set| remove(host, &set))
+    for set in sets_on_disk(host)? {
+        if util::fs::read(dir_of(host, &set).join(PROMOTED))?.is_some_and(|it| it == id.as_bytes()) {
+            remove(host, &set)?;
+        }
+    }
+    Ok(())
 }
 
-fn sets_on_disk(host: &Host) -> impl Iterator<Item = String> + use<> {
-    let entries = fs::read_dir(host.storage.join(DIRECTORY)).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|name| checked(name).is_ok())
+fn sets_on_disk(host: &Host) -> Result<BTreeSet<String>> {
+    let entries = util::fs::list(host.storage.join(DIRECTORY))?.into_iter();
+    Ok(entries.filter_map(|entry| entry.name.into_string().ok()).filter(|name| checked(name).is_ok()).collect())
 }
 
 /// The node's copies, also those that are only assigned. Blocks.
-pub fn statuses(host: &Host) -> Vec<CopyStatus> {
-    let mut sets: std::collections::BTreeSet<String> = sets_on_disk(host).collect();
+pub fn statuses(host: &Host) -> Result<Vec<CopyStatus>> {
+    let mut sets = sets_on_disk(host)?;
     sets.extend(SETS.lock().keys().cloned());
-    sets.into_iter().map(|set| status(host, set)).collect()
+    Ok(sets.into_iter().map(|set| status(host, set)).collect())
 }
 
 fn status(host: &Host, set: String) -> CopyStatus {
-    let (head, mut error) = match Head::read(&dir_of(host, &set)) {
+    // A failover passes over a copy that cannot be read, so one failed read must not decide that.
+    let dir = dir_of(host, &set);
+    let (head, mut error) = match Head::read(&dir).or_else(|_| Head::read(&dir)) {
         Ok(head) => (head, None),
         Err(error) => (None, Some(format!("{error:#}"))),
     };
