@@ -1,9 +1,9 @@
 //! Lists the files below a folder, and waits with inotify until they may have changed.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::fs::{self, DirBuilder, Metadata};
+use std::fs::{self, Metadata};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep_until};
 const DEBOUNCE: Duration = Duration::from_millis(200);
 /// A file that was written to and not closed counts as complete after this long.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Used only while something cannot be watched, as when the limit of inotify instances is reached.
-const POLL_PERIOD: Duration = Duration::from_secs(15);
+/// Used only while something cannot be read, written or watched.
+pub(super) const POLL_PERIOD: Duration = Duration::from_secs(15);
 
 const ENTRY_EVENTS: AddWatchFlags =
     AddWatchFlags::IN_CREATE.union(AddWatchFlags::IN_MOVE).union(AddWatchFlags::IN_DELETE);
@@ -55,6 +55,11 @@ pub(super) enum File {
     Unreadable(String),
 }
 
+/// Whether the result of a scan has the file `name`, or in its place an unreadable folder above it.
+pub(super) fn may_exist<T>(scanned: &BTreeMap<String, T>, name: &str) -> bool {
+    Path::new(name).ancestors().any(|path| scanned.contains_key(&*path.to_string_lossy()))
+}
+
 /// Whichever folder is at a path. One that is missing counts as empty.
 pub(super) struct Folder {
     path: PathBuf,
@@ -72,7 +77,7 @@ pub(super) struct Folder {
 impl Folder {
     /// Creates the folder if it is missing.
     pub fn new(path: PathBuf, accepts: fn(&str) -> bool) -> Self {
-        if let Err(error) = DirBuilder::new().recursive(true).mode(0o700).create(&path) {
+        if let Err(error) = util::fs::create_dir_all_with_mode(&path, 0o700) {
             tracing::warn!(path = %path.display(), %error, "failed to create the folder");
         }
         let inotify = Watch::new().inspect_err(|error| tracing::warn!(%error, "inotify is unavailable; polling")).ok();
@@ -97,12 +102,13 @@ impl Folder {
         let mut visited = HashSet::new();
         let mut pending = vec![PathBuf::new()];
         while let Some(name) = pending.pop() {
+            let path = self.path.join(&name);
             let file = match self.visit(&name, &mut visited, &mut pending) {
                 Ok(file) => file,
                 // It was removed during the scan, unless it is a dangling link.
-                Err(error) if error.kind() == io::ErrorKind::NotFound && !self.path.join(&name).is_symlink() => None,
+                Err(error) if error.kind() == io::ErrorKind::NotFound && matches!(is_link(&path), Ok(false)) => None,
                 Err(error) => {
-                    self.scan_by(Instant::now() + POLL_PERIOD);
+                    self.retry();
                     Some(File::Unreadable(error.to_string()))
                 }
             };
@@ -124,9 +130,8 @@ impl Folder {
             // Links can form a cycle.
             if visited.insert((metadata.dev(), metadata.ino())) {
                 self.watch(&path, ALL_EVENTS);
-                for entry in fs::read_dir(&path)? {
-                    let entry = entry?.file_name();
-                    pending.extend((!entry.as_encoded_bytes().starts_with(b".")).then(|| name.join(entry)));
+                for entry in util::fs::list(&path)? {
+                    pending.extend((!entry.name.as_encoded_bytes().starts_with(b".")).then(|| name.join(&entry.name)));
                 }
             }
             return Ok(None);
@@ -137,7 +142,7 @@ impl Folder {
         if !metadata.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
-        if path.is_symlink() {
+        if is_link(&path)? {
             self.watch(&path, ALL_EVENTS);
         }
         let Some(last_write) = self.writers.get(&path) else { return Ok(Some(File::Complete(Stamp::of(&metadata)))) };
@@ -149,7 +154,7 @@ impl Folder {
         let descriptor = self.inotify.as_ref().and_then(|inotify| inotify.add(path, events).ok());
         match descriptor {
             Some(descriptor) => drop(self.watched.insert(descriptor, path.to_owned())),
-            None => self.scan_by(Instant::now() + POLL_PERIOD),
+            None => self.retry(),
         }
         descriptor
     }
@@ -164,7 +169,13 @@ impl Folder {
         is_fresh
     }
 
-    fn scan_by(&mut self, time: Instant) {
+    /// Signals a change after a while, because something has failed since the last scan.
+    pub fn retry(&mut self) {
+        self.scan_by(Instant::now() + POLL_PERIOD);
+    }
+
+    /// Signals a change at `time` at the latest, unless there is a scan before.
+    pub fn scan_by(&mut self, time: Instant) {
         self.next_scan = Some(self.next_scan.map_or(time, |earlier| earlier.min(time)));
     }
 
@@ -201,6 +212,10 @@ impl Folder {
             self.writers.remove(&path);
         }
     }
+}
+
+fn is_link(path: &Path) -> io::Result<bool> {
+    Ok(util::fs::symlink_metadata(path)?.is_some_and(|found| found.is_symlink()))
 }
 
 /// Sleeps until the time, or for ever without one.
@@ -255,5 +270,16 @@ mod tests {
         fs::rename(data.path().join("old/sub"), &dir).unwrap();
         fs::remove_file(dir.join("cycle")).unwrap();
         assert_eq!(names_after_change(&mut folder).await, ["a.yaml"]);
+    }
+
+    #[tokio::test]
+    async fn the_files_of_an_unreadable_folder_may_exist() {
+        let data = tempfile::tempdir().unwrap();
+        symlink("sub", data.path().join("sub")).unwrap();
+        let mut folder = Folder::new(data.path().to_owned(), |name| name.ends_with(".yaml"));
+        let files = folder.scan();
+        assert!(may_exist(&files, "sub/a.yaml") && !may_exist(&files, "sub.yaml"));
+        assert!(folder.next_scan.is_some());
+        assert!(may_exist(&Folder::new(data.path().join("sub"), |_| true).scan(), "a.yaml"));
     }
 }

@@ -1,26 +1,30 @@
 //! Loads the archives in `DATA/images` into the built-in runtime's image store, where they are pinned.
 
 use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use client::parts::Parts;
-use client::{Driver, WorkQueue};
+use client::{Driver, Retry, WorkQueue};
 use datadir::layout::{Layout, write_private};
 use kube::Client;
 use kubelet_runtime::images::Store;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, oneshot};
+use tokio::time::Instant;
 
 use crate::Addon;
-use crate::folder::{File, Folder, Stamp};
+use crate::folder::{File, Folder, Stamp, may_exist};
 use crate::report::{Reporter, crashes};
 
 const RECORD: &str = "archives.json";
 const ARCHIVES: [&str; 5] = [".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst"];
 /// Files that k3s takes, or that are plainly meant to be loaded. They are reported instead of being skipped.
 const UNSUPPORTED: [&str; 5] = [".tar.bz2", ".tbz", ".tar.lz4", ".tar.xz", ".txt"];
+const RETRY: Retry = Retry { first: Duration::from_secs(5), longest: Duration::from_secs(900) };
 
 /// An archive that was loaded.
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,6 +37,9 @@ struct Loaded {
 struct Failed {
     stamp: Stamp,
     error: String,
+    attempts: u32,
+    /// When it is also tried again. `None` if its content is at fault.
+    retry: Option<Instant>,
 }
 
 struct Loader {
@@ -43,6 +50,10 @@ struct Loader {
     /// Where `loaded` is kept.
     record: PathBuf,
     loaded: BTreeMap<String, Loaded>,
+    /// Whether `loaded` has been read from the record.
+    is_restored: bool,
+    /// Whether the record lacks an archive that was loaded.
+    is_dirty: bool,
     failed: BTreeMap<String, Failed>,
     reporter: Reporter,
 }
@@ -61,19 +72,15 @@ pub async fn start(
 ) -> Result<()> {
     let store = (!has_external_runtime).then(|| Store::open(&layout.runtime(), Vec::new()));
     let store = store.transpose().context("open the image store")?.map(Arc::new);
-    let record = layout.runtime().join(RECORD);
-    // Without a readable record, every archive is loaded again.
-    let saved = std::fs::read(&record).ok().and_then(|text| serde_json::from_slice(&text).ok());
-    let mut loaded: BTreeMap<String, Loaded> = saved.unwrap_or_default();
-    let is_present = |image: &String| store.as_ref().is_some_and(|store| matches!(store.find(image), Ok(Some(_))));
-    loaded.retain(|_, archive| archive.images.iter().all(is_present));
     let accepts = |name: &str| ARCHIVES.iter().chain(&UNSUPPORTED).any(|suffix| name.ends_with(suffix));
     let mut loader = Loader {
         driver: Driver::new("addon_images", WorkQueue::new()).without_retry(),
         folder: Folder::new(Addon::Images.dir(layout), accepts),
         store,
-        record,
-        loaded,
+        record: layout.runtime().join(RECORD),
+        loaded: BTreeMap::new(),
+        is_restored: false,
+        is_dirty: false,
         failed: BTreeMap::new(),
         reporter: Reporter::new(layout, Addon::Images, node, client),
     };
@@ -95,11 +102,16 @@ pub async fn start(
 /// The record of loaded archives cannot be read.
 pub fn of_archives(layout: &Layout) -> Result<Vec<String>> {
     let loaded: BTreeMap<String, Loaded> = match std::fs::read(layout.runtime().join(RECORD)) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         text => serde_json::from_slice(&text?)?,
     };
-    let present = loaded.into_iter().filter(|(name, _)| Addon::Images.dir(layout).join(name).exists());
-    Ok(present.flat_map(|(_, archive)| archive.images).collect())
+    let mut images = Vec::new();
+    for (name, archive) in loaded {
+        if util::fs::exists(Addon::Images.dir(layout).join(name))? {
+            images.extend(archive.images);
+        }
+    }
+    Ok(images)
 }
 
 impl Loader {
@@ -117,11 +129,34 @@ impl Loader {
         {
             self.reporter.crashed();
         }
+        if !self.is_restored || self.is_dirty || self.reporter.is_dirty() {
+            self.folder.retry();
+        }
+    }
+
+    /// Reads the record once. The archives that it lacks, or whose images are gone, will be loaded again.
+    fn restore(&mut self) -> io::Result<()> {
+        if !self.is_restored {
+            let saved = util::fs::read(&self.record)?.and_then(|text| serde_json::from_slice(&text).ok());
+            self.loaded = saved.unwrap_or_default();
+            // Loading moves tags, so an image that cannot be looked up does not count as gone.
+            let is_gone = |image: &String| {
+                self.store.as_ref().is_none_or(|store| {
+                    store.find(image).map_or_else(|error| is_damaged(&error), |found| found.is_none())
+                })
+            };
+            self.loaded.retain(|_, archive| !archive.images.iter().any(is_gone));
+            self.is_restored = true;
+        }
+        Ok(())
     }
 
     async fn reconcile(&mut self) -> Result<()> {
         let files = self.folder.scan();
-        self.loaded.retain(|name, _| files.contains_key(name));
+        if let Err(error) = self.restore() {
+            return self.reporter.conclude(vec![format!("images/ is not loaded: {error}")]);
+        }
+        self.loaded.retain(|name, _| may_exist(&files, name));
         self.failed.retain(|name, failed| files.get(name) == Some(&File::Complete(failed.stamp)));
         let mut problems = Vec::new();
         for (name, file) in files {
@@ -132,6 +167,10 @@ impl Loader {
             };
             problems.extend(error.map(|error| format!("images/{name} is not loaded: {error}")));
         }
+        if let Some(retry) = self.failed.values().filter_map(|failed| failed.retry).min() {
+            self.folder.scan_by(retry);
+        }
+        problems.extend(self.save().err().map(|error| client::error::message(&*error)));
         self.reporter.conclude(problems)
     }
 
@@ -140,30 +179,42 @@ impl Loader {
         if self.loaded.get(name).is_some_and(|loaded| loaded.stamp == stamp) {
             return None;
         }
-        if let Some(failed) = self.failed.get(name) {
+        if let Some(failed) = self.failed.get(name).filter(|it| it.retry.is_none_or(|time| time > Instant::now())) {
             return Some(failed.error.clone());
         }
+        let attempts = self.failed.remove(name).map_or(1, |failed| failed.attempts.saturating_add(1));
         let path = self.folder.path_of(name);
         match load(self.store.clone(), path.clone()).await {
             Ok(images) => {
                 self.reporter.done("ImageArchiveLoaded", format!("Loaded images/{name}: {}", images.join(", ")));
                 self.loaded.insert(name.to_owned(), Loaded { stamp, images });
-                if let Err(error) = self.save() {
-                    tracing::warn!(error = client::error::message(&*error), "failed to record the loaded archive");
-                }
+                self.is_dirty = true;
+                // The end of the reconcile tries again, and reports a failure.
+                drop(self.save());
                 None
             }
             Err(error) => {
+                let may_pass = error.downcast_ref::<io::Error>().is_some_and(|error| !is_damaged(error));
+                let retry = may_pass.then(|| Instant::now() + RETRY.delay(attempts));
                 let error = client::error::message(&*error).replace(&format!("load {}: ", path.display()), "");
-                self.failed.insert(name.to_owned(), Failed { stamp, error: error.clone() });
+                self.failed.insert(name.to_owned(), Failed { stamp, error: error.clone(), attempts, retry });
                 Some(error)
             }
         }
     }
 
-    fn save(&self) -> Result<()> {
-        write_private(&self.record, &serde_json::to_vec(&self.loaded)?)
+    fn save(&mut self) -> Result<()> {
+        if self.is_dirty {
+            write_private(&self.record, &serde_json::to_vec(&self.loaded)?)?;
+            self.is_dirty = false;
+        }
+        Ok(())
     }
+}
+
+/// Whether the content of a file is at fault, so that reading it again cannot help.
+fn is_damaged(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::UnexpectedEof)
 }
 
 /// Loads an archive, and returns the names of its images.

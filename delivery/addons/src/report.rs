@@ -22,7 +22,11 @@ fn file(layout: &Layout, addon: Addon) -> PathBuf {
 
 /// The problems that a [`Reporter`] last recorded.
 pub(super) fn read(layout: &Layout, addon: Addon) -> Vec<String> {
-    fs::read_to_string(file(layout, addon)).unwrap_or_default().lines().map(str::to_owned).collect()
+    match util::fs::read_to_string(file(layout, addon)) {
+        Ok(text) => text.unwrap_or_default().lines().map(str::to_owned).collect(),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Vec::new(),
+        Err(error) => vec![format!("the state of {}/ is unknown: {error}", addon.name())],
+    }
 }
 
 /// Runs a reconcile, and returns whether it panicked. The driver catches the panic, and does not retry add-ons.
@@ -41,12 +45,18 @@ pub(super) struct Reporter {
     /// Started by the first event.
     recorder: Option<Recorder>,
     problems: BTreeSet<String>,
+    is_dirty: bool,
 }
 
 impl Reporter {
     pub fn new(layout: &Layout, addon: Addon, node: &str, client: Client) -> Self {
         let (file, node) = (file(layout, addon), node.to_owned());
-        Self { addon, file, node, client, recorder: None, problems: BTreeSet::new() }
+        Self { addon, file, node, client, recorder: None, problems: BTreeSet::new(), is_dirty: false }
+    }
+
+    /// Whether the problems could not be recorded, so that another reconcile is needed.
+    pub fn is_dirty(&self) -> bool {
+        self.is_dirty
     }
 
     /// Records something that was done.
@@ -81,7 +91,9 @@ impl Reporter {
             self.event(EventType::Warning, reason, problem.clone());
         }
         self.problems = problems;
-        if let Err(error) = self.save() {
+        let saved = self.save();
+        self.is_dirty = saved.is_err();
+        if let Err(error) = saved {
             tracing::warn!(error = client::error::message(&*error), "failed to record problems for `cox status`");
         }
     }

@@ -34,12 +34,17 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    /// Reads the record, without the files for which `exists` is false.
-    pub fn load(path: PathBuf, exists: impl Fn(&str) -> bool) -> Self {
-        let saved = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice::<Vec<Entry>>(&text).ok());
+    /// Reads the record, without the files for which `exists` is false. One that is damaged counts as empty.
+    pub fn load(path: PathBuf, exists: impl Fn(&str) -> bool) -> Result<Self> {
+        let saved = util::fs::read(&path)?.and_then(|text| serde_json::from_slice::<Vec<Entry>>(&text).ok());
         let (kept, gone): (Vec<_>, Vec<_>) = saved.into_iter().flatten().partition(|entry| exists(&entry.file));
         let entries = kept.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
-        Self { path, entries, missing: BTreeMap::new(), is_dirty: !gone.is_empty() }
+        Ok(Self { path, entries, missing: BTreeMap::new(), is_dirty: !gone.is_empty() })
+    }
+
+    /// Whether it has changes that are not saved.
+    pub fn is_dirty(&self) -> bool {
+        self.is_dirty
     }
 
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
@@ -94,15 +99,21 @@ mod tests {
         let path = dir.path().join("applied.json");
         let text = b"{apiVersion: v1, kind: Pod, metadata: {name: p}}";
         let pod = plan::parse(text, "m1", "a.yaml", jiff::Timestamp::UNIX_EPOCH).unwrap().remove(0);
-        let mut inventory = Inventory::load(path.clone(), |_| true);
+        let mut inventory = Inventory::load(path.clone(), |_| true).unwrap();
         inventory.insert(&pod);
         inventory.save().unwrap();
-        assert!(!Inventory::load(path.clone(), |_| false).has(&pod));
+        assert!(!Inventory::load(path.clone(), |_| false).unwrap().has(&pod));
         for (absence, is_remembered) in [(1, true), (61, false)] {
-            let (mut inventory, now) = (Inventory::load(path.clone(), |_| true), Instant::now());
+            let (mut inventory, now) = (Inventory::load(path.clone(), |_| true).unwrap(), Instant::now());
             inventory.note_files(|_| false, now);
             inventory.note_files(|_| true, now + Duration::from_secs(absence));
             assert_eq!(inventory.has(&pod), is_remembered, "{absence} s");
         }
+    }
+
+    #[test]
+    fn an_unreadable_record_is_not_an_empty_one() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(Inventory::load(dir.path().to_owned(), |_| true).is_err());
     }
 }

@@ -26,6 +26,7 @@ use self::schedule::Schedule;
 use self::sources::{Source, Sources};
 use self::watches::{Change, Watches};
 use crate::Addon;
+use crate::folder::{POLL_PERIOD, may_exist};
 use crate::report::{Reporter, crashes};
 
 const USER: &str = "system:cox-manifests";
@@ -49,12 +50,18 @@ pub fn start(layout: &Layout, node: &str, server: &apiserver::Server, parts: &mu
 async fn run(layout: Layout, node: String, client: Client) -> Result<()> {
     let mut sources = read(Sources::new(Addon::Manifests.dir(&layout), &node)).await?;
     let record = layout.dir().join("run/manifests-applied.json");
+    let mut reporter = Reporter::new(&layout, Addon::Manifests, &node, client.clone());
+    let inventory = match Inventory::load(record, |file| may_exist(&sources.files, file)) {
+        Ok(inventory) => inventory,
+        // Without it, Jobs that have expired would run again. `Parts` restarts the component with back-off.
+        Err(error) => return reporter.conclude(vec![format!("manifests/ is not applied: {error}")]),
+    };
     let (watches, mut changes) = Watches::new(client.clone());
     let mut applier = Applier {
-        cluster: Cluster::new(client.clone(), FIELD_MANAGER),
+        cluster: Cluster::new(client, FIELD_MANAGER),
         watches,
-        inventory: Inventory::load(record, |file| sources.files.contains_key(file)),
-        reporter: Reporter::new(&layout, Addon::Manifests, &node, client),
+        inventory,
+        reporter,
         objects: BTreeMap::new(),
         removals: BTreeMap::new(),
     };
@@ -140,7 +147,7 @@ struct Applier {
 impl Applier {
     fn set_sources(&mut self, sources: &Sources) {
         let now = Instant::now();
-        self.inventory.note_files(|file| sources.files.contains_key(file), now);
+        self.inventory.note_files(|file| may_exist(&sources.files, file), now);
         let mut previous = std::mem::take(&mut self.objects);
         for (key, object) in sources.objects() {
             let mut state = previous.remove(key).unwrap_or_default();
@@ -155,7 +162,8 @@ impl Applier {
     }
 
     fn next_due(&self) -> Option<Instant> {
-        self.objects.values().chain(self.removals.values()).filter_map(|state| state.schedule.due).min()
+        let save = (self.inventory.is_dirty() || self.reporter.is_dirty()).then(|| Instant::now() + POLL_PERIOD);
+        self.objects.values().chain(self.removals.values()).filter_map(|state| state.schedule.due).chain(save).min()
     }
 
     fn note(&mut self, change: &Change) {

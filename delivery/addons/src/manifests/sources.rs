@@ -60,6 +60,9 @@ impl Sources {
                 File::Complete(stamp) if !self.folder.is_too_fresh(*stamp) => {
                     let modified = Timestamp::try_from(stamp.modified).unwrap_or_default();
                     let read = read_file(&self.folder.path_of(name));
+                    if read.as_ref().is_err_and(anyhow::Error::is::<std::io::Error>) {
+                        self.folder.retry();
+                    }
                     match read.and_then(|bytes| plan::parse(&bytes, &self.server, name, modified)) {
                         Ok(objects) if objects.is_empty() => continue,
                         Ok(objects) => Source::Parsed(objects),
