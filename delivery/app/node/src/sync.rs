@@ -217,7 +217,7 @@ impl Update<'_> {
         let first = base.join(REPLACED).join(path.strip_prefix(base).unwrap_or(path));
         let mut to = self.records.entry_to_change(self.root, &first)?;
         for version in 2..=MAX_VERSIONS {
-            if to.path().symlink_metadata().is_err() {
+            if util::fs::symlink_metadata(to.path())?.is_none() {
                 break;
             }
             let name = PathBuf::from(format!("{}.{version}", from.name.display()));

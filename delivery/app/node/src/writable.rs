@@ -151,7 +151,7 @@ impl Writable {
         let entry = self.open(root, path, Missing::Create, CHANGE)?;
         let directory = entry.directory.metadata()?;
         let is_sticky = directory.mode() & libc::S_ISVTX != 0 && !self.user.owns(&directory);
-        if is_sticky && entry.path().symlink_metadata().is_ok_and(|file| !self.user.owns(&file)) {
+        if is_sticky && util::fs::symlink_metadata(entry.path())?.is_some_and(|file| !self.user.owns(&file)) {
             return Err(refusal());
         }
         Ok(entry)
@@ -180,7 +180,12 @@ impl Writable {
                     created.or_else(|error| (error.kind() == ErrorKind::AlreadyExists).then_some(()).ok_or(error))?;
                     let inner = open()?;
                     // A container may have put another directory in its place.
-                    if fs::read_dir(path_of(&inner))?.next().is_none() {
+                    #[expect(
+                        clippy::disallowed_methods,
+                        reason = "a container decides the size, and one entry suffices"
+                    )]
+                    let is_empty = fs::read_dir(path_of(&inner))?.next().transpose()?.is_none();
+                    if is_empty {
                         fs::set_permissions(path_of(&inner), Permissions::from_mode(DIRECTORY_MODE))?;
                     }
                     inner

@@ -124,8 +124,8 @@ pub async fn pull(job: &Job, chart: &Chart, version: &str, scratch: &Path, targe
     let destination = format!("--destination={}", target.display());
     on_chart(job, chart, &["pull", &destination], version, scratch, Some(target)).await?;
     job.note(&format!("downloaded {} {version} from {}", chart.name, chart.url));
-    let archive = std::fs::read_dir(target).map_err(Error::io("read", target))?.flatten().next();
-    archive.map(|entry| entry.path()).ok_or_else(|| Error::environment("helm pull wrote no file"))
+    let archive = util::fs::list(target)?.pop();
+    archive.map(|entry| entry.path).ok_or_else(|| Error::environment("helm pull wrote no file"))
 }
 
 /// Runs a command of helm that takes a chart, and fails if that does.

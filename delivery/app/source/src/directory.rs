@@ -29,7 +29,7 @@ struct Listing {
 /// Stops early if the files have more than `max_bytes`.
 async fn files_of(source: &Path, max_bytes: u64) -> Result<Listing> {
     let source = source.canonicalize().map_err(Error::io("open", source))?;
-    if !source.is_dir() {
+    if !util::fs::is_dir(&source)? {
         return Err(Error::revision(format!("{} is not a directory", source.display())));
     }
     let (mut files, mut pending, mut bytes) = (BTreeMap::new(), vec![PathBuf::new()], 0_u64);
@@ -37,12 +37,12 @@ async fn files_of(source: &Path, max_bytes: u64) -> Result<Listing> {
         for name in list(&source.join(&directory)).await? {
             let path = directory.join(name);
             // Git also lists tracked files that were deleted, or whose directory has become a link.
-            let parent = source.join(path.parent().unwrap_or(&directory));
-            let is_there = parent.canonicalize().is_ok_and(|real| real == parent);
-            let Some(metadata) = fs::symlink_metadata(source.join(&path)).ok().filter(|_| is_there) else { continue };
+            let Some(metadata) = inspect(&source.join(&path)).map_err(Error::io("read", &source.join(&path)))? else {
+                continue;
+            };
             if metadata.is_dir() {
                 // A submodule, or another repository.
-                pending.extend(Some(path).filter(|path| source.join(path).join(".git").exists()));
+                pending.extend(util::fs::exists(source.join(&path).join(".git"))?.then_some(path));
             } else if metadata.is_file() || metadata.is_symlink() {
                 bytes += metadata.len();
                 files.insert(path, if metadata.is_file() { Entry::File(metadata.len()) } else { Entry::Link });
@@ -58,11 +58,24 @@ async fn files_of(source: &Path, max_bytes: u64) -> Result<Listing> {
     Ok(Listing { root: source, files, bytes })
 }
 
+/// The metadata of what is at `path`. `None` if it is absent, or if a link leads to it.
+fn inspect(path: &Path) -> io::Result<Option<fs::Metadata>> {
+    let parent = path.parent().unwrap_or(path);
+    match parent.canonicalize() {
+        Ok(real) if real == parent => match util::fs::optional(path.symlink_metadata()) {
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(None),
+            found => found,
+        },
+        Err(error) if !crate::tree::is_bad_path(&error) => Err(error),
+        _ => Ok(None),
+    }
+}
+
 /// What [`copy`] would copy, in place. Nothing may write to it.
 pub async fn scan(source: &Path) -> Result<Tree> {
     let Listing { root, files, .. } = files_of(source, u64::MAX).await?;
     let entries = files.into_iter().filter_map(|(path, entry)| Some((path.to_str()?.to_owned(), entry)));
-    Ok(Tree { root, entries: entries.collect() })
+    Ok(Tree::new(root, entries.collect()))
 }
 
 /// Copies what Git does not ignore into `target`, and returns an ID of the content.
@@ -98,7 +111,13 @@ async fn list(directory: &Path) -> Result<Vec<PathBuf>> {
         crate::git::create_repository(empty.path(), 0)?;
         output = git(&[&["--git-dir", &empty.path().to_string_lossy(), "--work-tree=."], &LIST]).await?;
     }
-    if output.code != 0 || output.stderr.contains("could not open directory") {
+    // Git only warns of a directory or a `.gitignore` that it cannot read.
+    let is_unread = |line: &str| {
+        line.contains("could not open directory")
+            || (line.contains(".gitignore")
+                && ["Input/output error", "Too many open files"].iter().any(|it| line.contains(it)))
+    };
+    if output.code != 0 || output.stderr.lines().any(is_unread) {
         return Err(Error::environment(format!("list the files of {}: {}", directory.display(), output.stderr)));
     }
     let names = output.stdout.split(|byte| *byte == 0).filter(|name| !name.is_empty() && *name != b"./");
@@ -107,8 +126,9 @@ async fn list(directory: &Path) -> Result<Vec<PathBuf>> {
 
 /// Copies a file with the mode that a checkout would give it, or a link. Returns a digest of both.
 fn copy_file(from: &Path, to: &Path) -> io::Result<[u8; 32]> {
-    fs::create_dir_all(to.parent().unwrap_or(to))?;
-    if let Ok(link) = fs::read_link(from) {
+    util::fs::create_dir_all(to.parent().unwrap_or(to))?;
+    if from.symlink_metadata()?.is_symlink() {
+        let link = fs::read_link(from)?;
         std::os::unix::fs::symlink(&link, to)?;
         return Ok(Sha256::digest(link.as_os_str().as_bytes()).into());
     }

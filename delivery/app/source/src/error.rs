@@ -9,9 +9,11 @@ use app::{Failure, Fault, Right, Step};
 const MAX_MESSAGE: usize = 700;
 
 /// What programs and libraries print when a server, the network or the disk fails. In lower case.
-const TRANSIENT: [&str; 20] = [
+const TRANSIENT: [&str; 22] = [
     "no space left on device",
     "disk quota exceeded",
+    "input/output error",
+    "too many open files",
     "connection refused",
     "connection reset",
     "connection closed",
@@ -39,6 +41,13 @@ pub struct Error {
     pub fault: Fault,
     pub message: String,
     pub missing_rights: Vec<Right>,
+}
+
+/// For the errors of `util::fs`, which name their operation and path.
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        Self::environment(error.to_string())
+    }
 }
 
 impl Error {

@@ -72,7 +72,7 @@ async fn prepare(job: &Job, source: &Source) -> Result<Release> {
             }
             job.start(Step::Render);
             let tree = Tree::scan(&root)?;
-            let objects = render::packaged_chart(job, &tree, &archive).await?;
+            let objects = tree.checked(render::packaged_chart(job, &tree, &archive).await)?;
             let inputs = render::inputs::of_package(job, &tree, version);
             return Ok(Release { revision: revision.clone(), subject, objects, images: Vec::new(), inputs });
         }
@@ -97,16 +97,16 @@ async fn prepare(job: &Job, source: &Source) -> Result<Release> {
         }
     };
     let tree = Tree::scan(&root)?;
-    tree.refuse_lfs()?;
-    let plan = Plan::of(job, &tree).await?;
+    tree.checked(tree.refuse_lfs())?;
+    let plan = tree.checked(Plan::of(job, &tree).await)?;
     if matches!(source, Source::RevisionWithoutBuild(_)) && !plan.artifacts.is_empty() {
         send(&Message::NeedsBuild);
         return Ok(Release::default());
     }
     let mode = if matches!(source, Source::DirectoryPreview(_)) { Mode::Preview } else { Mode::Build };
-    let mut release = Box::pin(plan.release(job, &tree, &name, &workspace.scratch, mode)).await?;
+    let mut release = tree.checked(Box::pin(plan.release(job, &tree, &name, &workspace.scratch, mode)).await)?;
     (release.revision, release.subject, release.inputs) = (revision, subject, render::inputs::of_checkout(job, &tree));
-    Ok(release)
+    tree.checked(Ok(release))
 }
 
 /// Tests and builds for a leader of another architecture.
@@ -117,6 +117,6 @@ async fn images_only(job: &Job, revision: &Revision, workspace: &Workspace, root
     remove_directory(&workspace.cache).map_err(Error::io("remove", &workspace.cache))?;
     checked_out?;
     let tree = Tree::scan(root)?;
-    let plan = Plan::of(job, &tree).await?;
-    build::all(job, &tree, &plan.artifacts, SharedBy::Leader).await.map(drop)
+    let plan = tree.checked(Plan::of(job, &tree).await)?;
+    tree.checked(build::all(job, &tree, &plan.artifacts, SharedBy::Leader).await.map(drop))
 }

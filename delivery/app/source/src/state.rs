@@ -1,8 +1,8 @@
 //! An App's files on a node: `apps/NAMESPACE/NAME` in the data directory. All of it can be recreated.
 
-use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -32,9 +32,11 @@ fn path(data_dir: &Path, id: &Id) -> io::Result<PathBuf> {
 pub fn remove(data_dir: &Path, id: &Id) -> io::Result<()> {
     let path = path(data_dir, id)?;
     // `cox deploy` works here without an App, so a new leader takes its files for those of a deleted one.
-    let lock = File::open(path.join("run.lock"));
-    if lock.as_ref().is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock))) {
-        return remove_directory(&path.join(CACHE));
+    let lock = util::fs::optional(File::open(path.join("run.lock")))?;
+    match lock.as_ref().map(File::try_lock) {
+        Some(Err(TryLockError::WouldBlock)) => return remove_directory(&path.join(CACHE)),
+        Some(Err(TryLockError::Error(error))) => return Err(error),
+        Some(Ok(())) | None => {}
     }
     remove_directory(&path)?;
     // It stays if the namespace has other Apps.
@@ -59,8 +61,9 @@ pub fn remove_unused(data_dir: &Path) {
 /// The Apps that have files on this node. It blocks.
 pub fn stored(data_dir: &Path) -> Vec<Id> {
     let names = |directory: &Path| -> Vec<String> {
-        let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-        entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|name| is_name(name)).collect()
+        // Callers only remove what is listed, so an error postpones that.
+        let entries = util::fs::list(directory).unwrap_or_default().into_iter();
+        entries.filter_map(|entry| entry.name.into_string().ok()).filter(|name| is_name(name)).collect()
     };
     let (root, mut ids) = (data_dir.join(DIRECTORY), Vec::new());
     for namespace in names(&root) {
@@ -72,8 +75,9 @@ pub fn stored(data_dir: &Path) -> Vec<Id> {
 /// The [`Workspace::cache`] of each App in this App's namespace. It blocks.
 pub fn caches_of_namespace(input: &Input) -> Vec<PathBuf> {
     let Some(data_dir) = &input.data_dir else { return Vec::new() };
-    let apps = fs::read_dir(data_dir.join(DIRECTORY).join(&input.id.namespace));
-    apps.into_iter().flatten().flatten().map(|app| app.path().join(CACHE)).collect()
+    // An error only lets one cache stay until the next checkout.
+    let apps = util::fs::list(data_dir.join(DIRECTORY).join(&input.id.namespace)).unwrap_or_default();
+    apps.iter().map(|app| app.path.join(CACHE)).collect()
 }
 
 pub fn remove_directory(path: &Path) -> io::Result<()> {
@@ -81,7 +85,7 @@ pub fn remove_directory(path: &Path) -> io::Result<()> {
 }
 
 pub fn create_directory(path: &Path) -> Result<()> {
-    fs::create_dir_all(path).map_err(Error::io("create", path))
+    util::fs::create_dir_all(path).map_err(Error::io("create", path))
 }
 
 /// A temporary directory that only the user can read.
@@ -107,7 +111,7 @@ impl Workspace {
             Some(data_dir) => (path(data_dir, &job.input.id).map_err(Error::io("use", data_dir))?, None),
             None => private_temporary().map(|directory| (directory.path().to_owned(), Some(directory)))?,
         };
-        DirBuilder::new().recursive(true).mode(0o700).create(&root).map_err(Error::io("create", &root))?;
+        util::fs::create_dir_all_with_mode(&root, 0o700).map_err(Error::io("create", &root))?;
         let root = root.canonicalize().map_err(Error::io("resolve", &root))?;
         let lock_path = root.join(format!("{kind}.lock"));
         let lock = File::create(&lock_path).map_err(Error::io("create", &lock_path))?;

@@ -1,8 +1,9 @@
 //! The files of a checkout. Paths are relative to its root, which is `.`, and no link is followed out of it.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::{fs, io};
 
 use dockerfile::Ignore;
 use dockerfile::path::clean;
@@ -28,6 +29,8 @@ pub struct Tree {
     pub root: PathBuf,
     /// All but directories, and names that are not UTF-8.
     pub entries: BTreeMap<String, Entry>,
+    /// The first failed read. See [`Self::checked`].
+    failure: OnceLock<Error>,
 }
 
 pub fn join(directory: &str, path: &str) -> String {
@@ -44,15 +47,44 @@ pub fn below<'a>(directory: &str, path: &'a str) -> Option<&'a str> {
     if directory == "." { Some(path) } else { path.strip_prefix(directory)?.strip_prefix('/') }
 }
 
+/// Whether an error is due to the path, which a repository chooses, and not to the machine.
+pub fn is_bad_path(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidInput, NotADirectory, NotFound, PermissionDenied};
+    matches!(error.kind(), InvalidInput | NotADirectory | NotFound | PermissionDenied)
+        || matches!(error.raw_os_error(), Some(libc::ELOOP | libc::ENAMETOOLONG))
+}
+
 impl Tree {
+    pub fn new(root: PathBuf, entries: BTreeMap<String, Entry>) -> Self {
+        Self { root, entries, failure: OnceLock::new() }
+    }
+
+    /// Returns the result of a call on `path`, and remembers a failure that is not due to the path.
+    pub fn track<T>(&self, path: &Path, result: io::Result<T>) -> io::Result<T> {
+        if let Some(error) = result.as_ref().err().filter(|error| !is_bad_path(error)) {
+            self.failure.get_or_init(|| Error::environment(format!("read {}: {error}", path.display())));
+        }
+        result
+    }
+
+    /// Returns `result`, unless a read has failed. Many files are optional, so their readers take an error for absence.
+    /// Whatever was derived from the tree must pass through here, or a failed read could have objects pruned.
+    pub fn checked<T>(&self, result: Result<T>) -> Result<T> {
+        self.failure.get().map_or(result, |failure| Err(failure.clone()))
+    }
+
+    /// The metadata of what a full path leads to. A failure is [tracked](Self::track).
+    pub fn metadata(&self, path: &Path) -> Option<fs::Metadata> {
+        self.track(path, fs::metadata(path)).ok()
+    }
+
     pub fn scan(root: &Path) -> Result<Self> {
         let root = root.canonicalize().map_err(Error::io("resolve", root))?;
         let (mut entries, mut pending) = (BTreeMap::new(), vec![root.clone()]);
         while let Some(directory) = pending.pop() {
             let failed = Error::io("read", &directory);
-            for entry in fs::read_dir(&directory).map_err(&failed)? {
-                let entry = entry.map_err(&failed)?;
-                let (path, metadata) = (entry.path(), entry.metadata().map_err(&failed)?);
+            for util::fs::Entry { path, .. } in util::fs::list(&directory)? {
+                let metadata = path.symlink_metadata().map_err(&failed)?;
                 if metadata.is_dir() {
                     pending.push(path);
                 } else if let Some(name) = path.strip_prefix(&root).ok().and_then(Path::to_str) {
@@ -61,12 +93,12 @@ impl Tree {
                 }
             }
         }
-        Ok(Self { root, entries })
+        Ok(Self::new(root, entries))
     }
 
     /// The path without links, if it exists and is inside the checkout.
     pub fn resolve(&self, path: &str) -> Result<String> {
-        let real = self.root.join(path).canonicalize().ok();
+        let real = self.track(Path::new(path), self.root.join(path).canonicalize()).ok();
         match real.as_ref().and_then(|real| real.strip_prefix(&self.root).ok()?.to_str()) {
             Some(inside) => Ok(clean(inside)),
             // One message for both cases, so that it does not reveal which files the node has.
@@ -86,7 +118,8 @@ impl Tree {
     /// As [`Tree::resolve`], for a directory.
     pub fn directory(&self, path: &str) -> Result<String> {
         let real = self.resolve(path)?;
-        if self.root.join(&real).is_dir() { Ok(real) } else { Err(Error::revision(format!("{path} is no directory"))) }
+        let is_directory = self.metadata(&self.root.join(&real)).is_some_and(|found| found.is_dir());
+        if is_directory { Ok(real) } else { Err(Error::revision(format!("{path} is no directory"))) }
     }
 
     /// The first of `names` that `directory` has.
@@ -98,7 +131,8 @@ impl Tree {
         let real = self.resolve(path)?;
         match self.entries.get(&real) {
             Some(Entry::File(size)) if *size <= MAX_FILE_BYTES => {
-                fs::read(self.root.join(real)).map_err(|error| Error::environment(format!("read {path}: {error}")))
+                let content = self.track(Path::new(path), fs::read(self.root.join(real)));
+                content.map_err(|error| Error::environment(format!("read {path}: {error}")))
             }
             Some(_) => Err(Error::revision(format!("{path} is larger than {} MiB", MAX_FILE_BYTES >> 20))),
             None => Err(Error::revision(format!("{path} is not a file"))),
@@ -186,5 +220,18 @@ mod tests {
         files.push((".dockerignore", "docs"));
         let (_directory, tree) = fixture(&files);
         tree.refuse_lfs().unwrap();
+    }
+
+    #[test]
+    fn a_failed_read_fails_what_was_derived_from_the_tree() {
+        let (_directory, tree) = fixture(&[("a.yaml", "1"), ("loop", "-> loop")]);
+        for path in ["missing", "loop", "a.yaml/below", "\0", &"x".repeat(300)] {
+            assert!(tree.read(path).is_err());
+        }
+        assert_eq!(tree.checked(Ok(())), Ok(()));
+        fs::remove_file(tree.root.join("a.yaml")).unwrap();
+        fs::create_dir(tree.root.join("a.yaml")).unwrap();
+        assert!(tree.read("a.yaml").is_err());
+        assert_eq!(tree.checked(Ok(())).unwrap_err().fault, app::Fault::Environment);
     }
 }

@@ -20,8 +20,17 @@ impl Run<'_> {
         }
         let Some(release) = helm::find(self.objects.cluster.objects(), cx.id).await? else {
             for workload in plan.objects.iter().filter(|object| object.key.group == "apps") {
-                // The dry run reports an error.
-                let live = self.objects.live(&workload.key, &workload.version).await.ok().flatten();
+                let live = match self.objects.live(&workload.key, &workload.version).await {
+                    Err(error) if error::fault(&error) == app::Fault::Environment => {
+                        return Err(Error::environment(format!(
+                            "cannot read {}: {}",
+                            workload.title,
+                            error::message(&error)
+                        )));
+                    }
+                    // The dry run reports any other error.
+                    live => live.ok().flatten(),
+                };
                 state.is_continued |= live.is_some_and(|(_, live)| rules::owner(metadata(&live)).is_none());
             }
             return Ok(());

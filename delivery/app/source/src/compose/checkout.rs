@@ -46,7 +46,8 @@ impl Repository for Checkout<'_> {
             return self.workdir.read(path);
         }
         let bytes = self.tree.read(path).map_err(|error| error.message)?;
-        let is_executable = self.tree.root.join(path).metadata().is_ok_and(|it| it.permissions().mode() & 0o100 != 0);
+        let is_executable =
+            self.tree.metadata(&self.tree.root.join(path)).is_some_and(|it| it.permissions().mode() & 0o100 != 0);
         Ok(File { bytes, is_executable })
     }
 
@@ -55,6 +56,11 @@ impl Repository for Checkout<'_> {
     }
 
     fn time_zone_file(&self, path: &str) -> Option<Vec<u8>> {
-        std::fs::read(path).ok()
+        let read = std::fs::read(path);
+        // A directory there means that the node has no such file.
+        if read.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::IsADirectory) {
+            return None;
+        }
+        self.tree.track(std::path::Path::new(path), read).ok()
     }
 }

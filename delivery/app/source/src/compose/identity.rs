@@ -16,7 +16,7 @@ use super::{FILES, OVERRIDES, choose, is_yaml};
 use crate::error::Result;
 use crate::job::Job;
 use crate::parent::Silent;
-use crate::tree::join;
+use crate::tree::{Tree, join};
 use crate::{Input, Secrets, Source, directory};
 
 /// Given to Compose as the name of a project that has none.
@@ -45,22 +45,24 @@ pub async fn compose_project(
     secrets: &Secrets,
 ) -> std::result::Result<Option<ComposeProject>, Failure> {
     let path = spec.path.as_deref().unwrap_or(".");
-    if !is_yaml(path) && !FILES.iter().chain(&[".env"]).any(|name| root.join(path).join(name).exists()) {
+    // After an error, the scan below finds out.
+    let is_absent = |name: &&str| matches!(util::fs::exists(root.join(path).join(name)), Ok(false));
+    if !is_yaml(path) && FILES.iter().chain(&[".env"]).all(is_absent) {
         return Ok(None);
     }
     let input = Input { spec: spec.clone(), secrets: secrets.clone(), defaults: Defaults::CURRENT, ..Input::default() };
     let mut job = Job::new(input, None, Box::new(Silent), CancellationToken::new());
     job.source = Some(Source::DirectoryPreview(root.to_owned()));
-    Box::pin(read(&job, root)).await.map_err(|error| error.at(Step::Fetch))
+    let tree = directory::scan(root).await.map_err(|error| error.at(Step::Fetch))?;
+    tree.checked(Box::pin(read(&job, &tree)).await).map_err(|error| error.at(Step::Fetch))
 }
 
-async fn read(job: &Job, root: &Path) -> Result<Option<ComposeProject>> {
-    let tree = directory::scan(root).await?;
+async fn read(job: &Job, tree: &Tree) -> Result<Option<ComposeProject>> {
     // The run itself reports a wrong path.
-    let Ok(Some(choice)) = choose(job, &tree) else { return Ok(None) };
-    let (checkout, directory) = (Checkout::of(job, &tree), choice.directory());
-    let settings = Settings::gather(&tree, &checkout.workdir, &choice)?;
-    let (environment, _) = Environment::read(job, &tree, &settings, &choice)?;
+    let Ok(Some(choice)) = choose(job, tree) else { return Ok(None) };
+    let (checkout, directory) = (Checkout::of(job, tree), choice.directory());
+    let settings = Settings::gather(tree, &checkout.workdir, &choice)?;
+    let (environment, _) = Environment::read(job, tree, &settings, &choice)?;
     let sets = |name: &str| {
         let dot_env = String::from_utf8_lossy(environment.dot_env.as_deref().unwrap_or_default());
         dot_env.contains(name) || environment.variables.contains_key(name)

@@ -275,7 +275,8 @@ impl Changes {
             return Err(Error::revision(format!("{path} leads out of the repository")));
         }
         let real = tree.root.join(path);
-        let missing: Vec<&Path> = real.ancestors().skip(1).take_while(|parent| !parent.exists()).collect();
+        let missing: Vec<&Path> =
+            real.ancestors().skip(1).take_while(|parent| tree.metadata(parent).is_none()).collect();
         for directory in missing.into_iter().rev() {
             fs::create_dir(directory).map_err(Error::io("create", directory))?;
             self.created.push(directory.to_owned());
@@ -287,7 +288,7 @@ impl Changes {
 
     fn undo(self) -> Result<()> {
         for path in self.created.iter().rev() {
-            let removed = if path.is_dir() { fs::remove_dir(path) } else { fs::remove_file(path) };
+            let removed = if util::fs::is_dir(path)? { fs::remove_dir(path) } else { fs::remove_file(path) };
             removed.map_err(Error::io("remove", path))?;
         }
         for (path, content) in &self.overwritten {

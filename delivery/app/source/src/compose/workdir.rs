@@ -1,6 +1,6 @@
 //! The files of a working directory that Git ignores. Compose reads them, but they enter no build and no upload.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,9 @@ pub struct Workdir<'a> {
 impl<'a> Workdir<'a> {
     pub fn of(job: &Job, tree: &'a Tree) -> Self {
         let root = match &job.source {
-            Some(Source::Directory(path) | Source::DirectoryPreview(path)) => path.canonicalize().ok(),
+            Some(Source::Directory(path) | Source::DirectoryPreview(path)) => {
+                tree.track(path, path.canonicalize()).ok()
+            }
             _ => None,
         };
         Self { root, tree }
@@ -42,25 +44,30 @@ impl<'a> Workdir<'a> {
     }
 
     pub fn has_file(&self, path: &str) -> bool {
-        self.locate(path).is_some_and(|path| path.is_file())
+        self.locate(path).is_some_and(|path| self.is_file(&path))
+    }
+
+    fn is_file(&self, real: &Path) -> bool {
+        self.tree.metadata(real).is_some_and(|found| found.is_file())
     }
 
     /// The paths of the ignored files in a directory itself.
     pub fn files_in(&self, directory: &str) -> Vec<String> {
-        let entries = self.locate(directory).and_then(|path| fs::read_dir(path).ok()).into_iter().flatten().flatten();
-        let paths = entries.filter_map(|entry| Some(join(directory, entry.file_name().to_str()?)));
+        let real = self.locate(directory).filter(|real| self.tree.metadata(real).is_some_and(|found| found.is_dir()));
+        let entries = real.and_then(|real| self.tree.track(&real, util::fs::list(&real)).ok()).unwrap_or_default();
+        let paths = entries.iter().filter_map(|entry| Some(join(directory, entry.name.to_str()?)));
         paths.filter(|path| self.has_file(path)).collect()
     }
 
     pub fn read(&self, path: &str) -> Result<app_compose::File, String> {
         let read = || -> io::Result<app_compose::File> {
-            let real = self.locate(path).filter(|path| path.is_file()).ok_or(io::ErrorKind::NotFound)?;
-            let (file, mut bytes) = (File::open(real)?, Vec::new());
-            let metadata = file.metadata()?;
+            let real = self.locate(path).filter(|path| self.is_file(path)).ok_or(io::ErrorKind::NotFound)?;
+            let (file, mut bytes) = (self.tree.track(&real, File::open(&real))?, Vec::new());
+            let metadata = self.tree.track(&real, file.metadata())?;
             if metadata.len() > MAX_FILE_BYTES {
                 return Err(io::ErrorKind::FileTooLarge.into());
             }
-            file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
+            self.tree.track(&real, file.take(MAX_FILE_BYTES).read_to_end(&mut bytes))?;
             Ok(app_compose::File { bytes, is_executable: metadata.permissions().mode() & 0o100 != 0 })
         };
         read().map_err(|error| format!("read {}: {error}", clean(path)))
@@ -68,14 +75,16 @@ impl<'a> Workdir<'a> {
 
     /// See [`app_compose::Repository::find_ignored`].
     pub fn find(&self, path: &str) -> Result<Content, String> {
-        let Some(top) = self.locate(path).filter(|top| top.exists()) else { return Ok(Content::Missing) };
-        if !top.is_dir() {
-            return Ok(if top.is_file() { Content::File } else { Content::Missing });
+        let Some(top) = self.locate(path) else { return Ok(Content::Missing) };
+        let Some(found) = self.tree.metadata(&top) else { return Ok(Content::Missing) };
+        if !found.is_dir() {
+            return Ok(if found.is_file() { Content::File } else { Content::Missing });
         }
         let (mut files, mut pending, mut visited) = (Vec::new(), vec![".".to_owned()], 0_u64);
         while let Some(directory) = pending.pop() {
             let failed = |error: io::Error| format!("read {}: {error}", join(path, &directory));
-            for entry in fs::read_dir(top.join(&directory)).map_err(failed)? {
+            #[expect(clippy::disallowed_methods, reason = "a directory may be huge, and the walk stops at a limit")]
+            for entry in std::fs::read_dir(top.join(&directory)).map_err(failed)? {
                 let entry = entry.map_err(failed)?;
                 let name = entry.file_name().into_string().map_err(|_| format!("a name in {path} is not UTF-8"))?;
                 let inner = join(&directory, &name);
@@ -86,9 +95,9 @@ impl<'a> Workdir<'a> {
                 let Some(real) = self.locate(&join(path, &inner)) else { continue };
                 if entry.file_type().map_err(failed)?.is_dir() {
                     pending.push(inner);
-                } else if real.is_dir() {
+                } else if self.tree.metadata(&real).is_some_and(|found| found.is_dir()) {
                     return Err(format!("{} is a link to a directory", join(path, &inner)));
-                } else if real.is_file() {
+                } else if self.is_file(&real) {
                     files.push(inner);
                     if files.len() > MAX_FILES {
                         return Ok(Content::Directory(files));
@@ -103,7 +112,7 @@ impl<'a> Workdir<'a> {
     /// Whether a path that is absolute, or starts with `../`, is a file of this machine.
     pub fn has_file_outside(&self, path: &str) -> bool {
         let is_outside = path.starts_with('/') || path.starts_with("../");
-        is_outside && self.root.as_ref().is_some_and(|root| root.join(path).is_file())
+        is_outside && self.root.as_ref().is_some_and(|root| self.is_file(&root.join(path)))
     }
 
     /// What to do about a file outside the directory that Compose would read. The App keeps its name.
@@ -127,6 +136,6 @@ impl<'a> Workdir<'a> {
             _ => root.join(path),
         };
         // A directory that only its service's user can list is in use.
-        real.exists() && !fs::read_dir(&real).is_ok_and(|mut entries| entries.next().is_none())
+        self.tree.metadata(&real).is_some() && !util::fs::list(&real).is_ok_and(|entries| entries.is_empty())
     }
 }

@@ -58,7 +58,7 @@ pub fn command(input: &Input, url: &Url, args: &[&str]) -> Result<Command> {
         if name.is_none() {
             return Err(Error::revision(format!("the App has no SSH key for {}; use a relative URL", url.host)));
         }
-        let mut file = |key: &str, hint: &str| {
+        let mut file = |key: &str, hint: &str| -> Result<String> {
             let text = entry(secret, key).ok_or_else(|| lacks(&format!("`{key}`, {hint}")))?;
             // OpenSSH refuses a key with Windows line ends, or without the last one.
             Ok(add_secret(&mut git, key, format!("{}\n", text.replace('\r', "")).into_bytes()))

@@ -67,10 +67,10 @@ pub async fn check_out(job: &Job, url: &Url, revision: &Revision, work: &Workspa
     let cache = work.cache.join("app");
     let (count, size) = packs(&work.cache);
     // Nothing in the cache is synced, so it is not trusted after a reboot.
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let boot = util::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.unwrap_or_default();
     let origin = format!("{}\n{}\n{boot}", job.input.cache_scope(), url.text);
     let is_other = fs::read(work.cache.join("url")).ok().as_deref() != Some(origin.as_bytes());
-    if is_other || work.cache.join(IN_USE).exists() || count > MAX_PACK_FILES || size > limit(job) {
+    if is_other || util::fs::exists(work.cache.join(IN_USE))? || count > MAX_PACK_FILES || size > limit(job) {
         remove_directory(&work.cache).map_err(Error::io("remove", &work.cache))?;
     }
     create_directory(&work.cache)?;
@@ -111,7 +111,11 @@ async fn check_out_all(job: &Job, top: Checkout, caches: &Path, root: &Path) -> 
             return Err(Error::revision(format!("the repository has more than {MAX_FILES} files and directories")));
         }
         let directory = root.join(&checkout.path);
-        if directory.canonicalize().ok() != Some(directory.components().collect()) {
+        let real = match directory.canonicalize() {
+            Err(error) if !crate::tree::is_bad_path(&error) => return Err(Error::io("resolve", &directory)(error)),
+            real => real.ok(),
+        };
+        if real != Some(directory.components().collect()) {
             return Err(within(Error::revision("its path is not a directory of the repository")));
         }
         checkout.local(job, &["read-tree", "--reset", "-u", commit], Some(&directory)).await.map_err(within)?;
@@ -140,9 +144,12 @@ fn is_within_share(job: &Job) -> bool {
 
 /// The number and size of the pack files of all cached repositories.
 fn packs(caches: &Path) -> (usize, u64) {
-    let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
-    let files = entries(caches).flat_map(|cache| entries(&cache.path().join("objects/pack")));
-    files.fold((0, 0), |(count, size), file| (count + 1, size + file.metadata().map_or(0, |metadata| metadata.len())))
+    // An estimate: each download has a limit of its own.
+    let entries = |path: &Path| util::fs::list(path).unwrap_or_default().into_iter();
+    let files = entries(caches).flat_map(|cache| entries(&cache.path.join("objects/pack")));
+    files.fold((0, 0), |(count, size), file| {
+        (count + 1, size + file.path.symlink_metadata().map_or(0, |metadata| metadata.len()))
+    })
 }
 
 /// Creates a bare repository for commit IDs with so many digits. Unlike `git init`, it needs no process.
@@ -216,7 +223,7 @@ impl Checkout {
             // Attributes can make files larger than their blobs, and each file takes whole blocks.
             git.limits.disk_bytes = limit(job).saturating_mul(2).saturating_add(MAX_FILES * 4096);
             // With the index of the last checkout, git would take files for unchanged that are not there.
-            drop(fs::remove_file(self.cache.join("index")));
+            util::fs::remove_file(self.cache.join("index"))?;
         }
         let output = programs::run(job, git, Net::Off).await?;
         if output.code == 0 {
