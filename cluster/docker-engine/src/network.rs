@@ -21,7 +21,7 @@ pub fn network(layout: &Layout) -> docker_network::Settings {
     let mut settings = docker_network::Settings::new(&layout.cluster_id(), &network_directory(layout));
     let own_layout = layout.clone();
     settings.ranges = Arc::new(move || {
-        let cluster = ClusterNetwork::saved(&own_layout).ok().flatten().unwrap_or_default();
+        let cluster = ClusterNetwork::saved(&own_layout)?.unwrap_or_default();
         let reserved = [cluster.cluster_cidr.to_vec(), cluster.service_cidr.to_vec()].concat();
         Ok(docker_network::Ranges { pools: crate::pools::read(&own_layout)?, reserved })
     });

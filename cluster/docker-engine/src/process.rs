@@ -25,9 +25,9 @@ pub const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Returns once an engine serves requests. A detached one of another version, or with other settings, is replaced;
 /// its containers keep running.
 pub fn ensure(files: &Files, registries: &Registries) -> Result<()> {
-    if files.running().is_some() {
-        let stamp = files.stamp();
-        if stamp.foreground || (stamp == Stamp::new(&files.layout, registries) && files.socket().exists()) {
+    if files.running()?.is_some() {
+        let stamp = files.stamp()?;
+        if stamp.foreground || (stamp == Stamp::new(&files.layout, registries) && util::fs::exists(files.socket())?) {
             return Ok(());
         }
         registries.check()?;
@@ -77,8 +77,7 @@ pub fn terminate(files: &Files, timeout: Duration) -> Result<bool> {
 
 /// Stops all containers and then the engine. Returns whether anything was running.
 pub fn stop_with_containers(files: &Files, timeout: Duration) -> Result<bool> {
-    let sandboxes = std::fs::read_dir(files.directory.join("runtime/sandboxes"));
-    if files.running().is_none() && sandboxes.is_ok_and(|mut entries| entries.next().is_some()) {
+    if files.running()?.is_none() && !util::fs::list(files.directory.join("runtime/sandboxes"))?.is_empty() {
         // Only an engine knows the containers' stop signals and timeouts.
         start(files, &Registries { file: Some("/dev/null".into()), ..Registries::default() })?;
     }
@@ -106,8 +105,8 @@ fn end(files: &Files, first: Signal, timeout: Duration) -> Result<bool> {
 }
 
 /// Signals the process that `find` names, and waits until it no longer does. Returns whether there was one.
-fn end_process(find: impl Fn() -> Option<i32>, first: Signal, timeout: Duration) -> Result<bool> {
-    let Some(pid) = find() else { return Ok(false) };
+fn end_process(find: impl Fn() -> Result<Option<i32>>, first: Signal, timeout: Duration) -> Result<bool> {
+    let Some(pid) = find()? else { return Ok(false) };
     for (signal, timeout) in [(first, timeout), (Signal::SIGKILL, EXIT_TIMEOUT)] {
         match kill(Pid::from_raw(pid), signal) {
             Ok(()) | Err(Errno::ESRCH) => {}
@@ -115,7 +114,7 @@ fn end_process(find: impl Fn() -> Option<i32>, first: Signal, timeout: Duration)
         }
         let sent = Instant::now();
         loop {
-            if find() != Some(pid) {
+            if find()? != Some(pid) {
                 return Ok(true);
             }
             if sent.elapsed() > timeout {

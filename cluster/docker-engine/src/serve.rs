@@ -33,9 +33,9 @@ pub fn run(files: &Files, registries: &Registries, mode: Mode) -> Result<()> {
     // `cox docker-env` must not find this engine before it serves. A detached engine's parent holds the lock.
     let starting = (!matches!(mode, Mode::Detached { .. })).then(|| files.lock_changes()).transpose()?;
     match mode {
-        Mode::Foreground if files.running().is_none() => process::end_supervisor(files)?,
+        Mode::Foreground if files.running()?.is_none() => process::end_supervisor(files)?,
         // The engine was stopped or replaced while this one waited for the lock.
-        Mode::Restarted { supervisor } if files.supervisor() != Some(supervisor) => return Ok(()),
+        Mode::Restarted { supervisor } if files.supervisor()? != Some(supervisor) => return Ok(()),
         _ => {}
     }
     registries.check()?;

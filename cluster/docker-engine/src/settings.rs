@@ -81,8 +81,16 @@ impl docker::Publisher for Publisher {
 
     fn is_shared(&self, tag: &str) -> bool {
         // The kubelet decides when an App's image goes.
-        distribution::app_image::is_reserved(tag)
-            || LocalTags::new(&self.0.runtime()).get(tag).is_some_and(|record| record.scope == Scope::Shared)
+        if distribution::app_image::is_reserved(tag) {
+            return true;
+        }
+        match LocalTags::new(&self.0.runtime()).get(tag) {
+            Ok(record) => record.is_some_and(|record| record.scope == Scope::Shared),
+            Err(error) => {
+                tracing::warn!(tag, %error, "keeping an image that may be shared");
+                true
+            }
+        }
     }
 
     fn withdraw<'a>(&'a self, images: &'a Store, tags: &'a [String]) -> BoxFuture<'a, Vec<String>> {

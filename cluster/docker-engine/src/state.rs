@@ -1,7 +1,7 @@
 //! The engine's files in `DIR/docker`: whether it is enabled, whether it runs, and its socket.
 
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
@@ -93,8 +93,8 @@ impl Files {
     }
 
     /// Whether an engine was ever set up here. A folder of that name may also be a real Docker's.
-    pub fn is_ours(&self) -> bool {
-        self.directory.join(CHANGE_LOCK).exists()
+    pub fn is_ours(&self) -> Result<bool> {
+        Ok(util::fs::exists(self.directory.join(CHANGE_LOCK))?)
     }
 
     /// Creates the directory.
@@ -103,7 +103,7 @@ impl Files {
     /// It has somebody else's files.
     pub fn create(&self) -> Result<()> {
         files::private_directory(&self.directory)?;
-        if fs::read_dir(&self.directory)?.next().is_some() && !self.is_ours() {
+        if !util::fs::list(&self.directory)?.is_empty() && !self.is_ours()? {
             bail!(
                 "cannot keep Docker's data in {}: it has files that cox did not create\n\
                  hint: move them away, or pass another --data-dir",
@@ -120,8 +120,9 @@ impl Files {
     }
 
     /// The stored flags, if the engine is enabled. A damaged file counts as one without flags.
-    pub fn enabled(&self) -> Option<RegistryFlags> {
-        Some(serde_json::from_slice(&fs::read(self.directory.join(ENABLED)).ok()?).unwrap_or_default())
+    pub fn enabled(&self) -> Result<Option<RegistryFlags>> {
+        Ok(util::fs::read(self.directory.join(ENABLED))?
+            .map(|bytes| serde_json::from_slice(&bytes).unwrap_or_default()))
     }
 
     pub fn enable(&self, flags: &RegistryFlags) -> Result<()> {
@@ -153,7 +154,7 @@ impl Files {
     }
 
     /// The process ID of the running engine.
-    pub fn running(&self) -> Option<i32> {
+    pub fn running(&self) -> Result<Option<i32>> {
         self.lock_holder(RUNNING)
     }
 
@@ -166,19 +167,25 @@ impl Files {
     }
 
     /// The process ID of the supervisor. The supervisor must not call this, which would drop its lock.
-    pub fn supervisor(&self) -> Option<i32> {
+    pub fn supervisor(&self) -> Result<Option<i32>> {
         self.lock_holder(SUPERVISOR)
     }
 
-    fn lock_holder(&self, name: &str) -> Option<i32> {
-        let (file, mut lock) = (File::open(self.directory.join(name)).ok()?, whole_file());
-        fcntl(&file, FcntlArg::F_GETLK(&mut lock)).ok()?;
-        (i32::from(lock.l_type) != libc::F_UNLCK && lock.l_pid > 0).then_some(lock.l_pid)
+    fn lock_holder(&self, name: &str) -> Result<Option<i32>> {
+        let (path, mut lock) = (self.directory.join(name), whole_file());
+        let failed = || format!("test the lock on {}", path.display());
+        let file = match File::open(&path) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
+            file => file.with_context(failed)?,
+        };
+        fcntl(&file, FcntlArg::F_GETLK(&mut lock)).with_context(failed)?;
+        Ok((i32::from(lock.l_type) != libc::F_UNLCK && lock.l_pid > 0).then_some(lock.l_pid))
     }
 
     /// The stamp of the engine that ran last.
-    pub fn stamp(&self) -> Stamp {
-        serde_json::from_slice(&fs::read(self.directory.join(RUNNING)).unwrap_or_default()).unwrap_or_default()
+    pub fn stamp(&self) -> Result<Stamp> {
+        let bytes = util::fs::read(self.directory.join(RUNNING))?.unwrap_or_default();
+        Ok(serde_json::from_slice(&bytes).unwrap_or_default())
     }
 
     /// The socket. It is in `/run` if the data directory's path is too long for an address or not valid in a URL.
@@ -204,8 +211,8 @@ impl Files {
 
     /// Removes the directory. The mark goes last, so that an interrupted removal can be repeated.
     pub fn remove(&self) -> Result<()> {
-        for entry in fs::read_dir(&self.directory)?.flatten().filter(|entry| entry.file_name() != CHANGE_LOCK) {
-            files::remove(&entry.path())?;
+        for entry in util::fs::list(&self.directory)?.iter().filter(|entry| entry.name != CHANGE_LOCK) {
+            files::remove(&entry.path)?;
         }
         files::remove(&self.directory.join(CHANGE_LOCK))?;
         // It stays if it is a mount point.

@@ -208,7 +208,8 @@ fn finish(build: Arc<Build>) -> Result<()> {
     drop(hold);
     let mut updated = cache.sync_mounts(&journal.mount_markers);
     if journal.has_executed {
-        updated = updated.and(cache.enforce(settings.cache_limit(), request.no_cache || journal.has_uncached));
+        let replaced = request.no_cache || journal.has_uncached;
+        updated = updated.and(settings.cache_limit().and_then(|limit| cache.enforce(limit, replaced)));
     }
     // Last, because a reset waits for the runtime's lock before it removes the cache.
     Ok(updated.and(runtime.into_inner().map_or(Ok(()), run::Runtime::close))?)

@@ -66,7 +66,8 @@ pub fn select_uploaded(directory: &Path, request: &mut Request) -> Result<Vec<St
     let own = context.read(Path::new(&own_name))?;
 
     // The client has followed a link whose target it did not upload.
-    let is_unresolved = context.is_broken_link(Path::new(DOCKERIGNORE));
+    let is_unresolved =
+        context.is_broken_link(Path::new(DOCKERIGNORE)).with_context(|| format!("read {DOCKERIGNORE}"))?;
     let applied = if is_unresolved { None } else { context.read(Path::new(DOCKERIGNORE))? };
     let mut warnings = linked_ignore_files(&context, directory, &name)?;
     if name.starts_with(ADDED_DOCKERFILE) {
@@ -158,10 +159,12 @@ fn last_segment(path: &str) -> &str {
 /// links at the top of the context.
 fn linked_ignore_files(context: &Root, directory: &Path, dockerfile: &str) -> Result<Vec<String>> {
     let inode = |name: &str| Some(context.follow(Path::new(name)).ok()?.metadata().ok()?.ino());
-    for entry in std::fs::read_dir(directory).context("list the build context")? {
-        let name = entry.context("list the build context")?.file_name().to_string_lossy().into_owned();
+    let entries = util::fs::list(directory).context("list the build context")?;
+    for entry in &entries {
+        let name = entry.name.to_string_lossy();
         let Some(link) = name.strip_suffix(DOCKERIGNORE).filter(|link| *link != dockerfile) else { continue };
-        if directory.join(link).is_symlink() && inode(link) == inode(dockerfile) {
+        if entries.iter().any(|other| other.name == link && other.kind.is_symlink()) && inode(link) == inode(dockerfile)
+        {
             return Ok(vec![format!(
                 "{name} is not applied: {link} is a link, which the client reports as {dockerfile}; \
                  hint: replace the link with a copy, or use `cox build`"
@@ -201,10 +204,14 @@ impl Root {
         open_in_root(&self.handle, path, libc::O_PATH, 0).map(File::from)
     }
 
-    fn is_broken_link(&self, path: &Path) -> bool {
-        let is_broken = |error: io::Error| matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ELOOP));
-        self.follow(path).is_err_and(is_broken)
-            && open_in_root(&self.handle, path, libc::O_PATH | libc::O_NOFOLLOW, 0).is_ok()
+    fn is_broken_link(&self, path: &Path) -> io::Result<bool> {
+        let opens = |flags| match open_in_root(&self.handle, path, libc::O_PATH | flags, 0) {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ELOOP | libc::ENAMETOOLONG)) => {
+                Ok(false)
+            }
+            opened => opened.map(|_| true),
+        };
+        Ok(!opens(0)? && opens(libc::O_NOFOLLOW)?)
     }
 
     fn first_of(&self, names: &[&str]) -> Result<Option<Loaded>> {
@@ -215,7 +222,7 @@ impl Root {
     fn read(&self, name: &Path) -> Result<Option<Loaded>> {
         let path = self.shown.join(name);
         let read = || {
-            if self.is_broken_link(name) {
+            if self.is_broken_link(name)? {
                 let root = if self.shown.as_os_str().is_empty() { Path::new("the context") } else { &self.shown };
                 bail!("it is a symlink to a file that is missing or outside {}", root.display());
             }

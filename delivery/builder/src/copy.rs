@@ -157,7 +157,7 @@ impl Downloads<'_> {
         let mut unchanged = true;
         for (position, expected) in std::mem::take(&mut self.digests) {
             let Some(CopySource::Url { url, checksum, .. }) = copy.sources.get(position) else { continue };
-            if !self.path(position)?.exists() {
+            if !util::fs::exists(self.path(position)?)? {
                 let digest = self.fetch(position, url, None).await?;
                 ensure!(digest == expected || checksum.is_none(), "digest mismatch: got {digest}, expected {expected}");
                 unchanged &= digest == expected;

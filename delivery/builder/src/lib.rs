@@ -53,8 +53,8 @@ impl Settings {
         Cache { directory: self.directory.clone(), images: Arc::clone(&self.images) }
     }
 
-    fn cache_limit(&self) -> u64 {
-        self.cache().limit().unwrap_or(self.cache_limit)
+    fn cache_limit(&self) -> io::Result<u64> {
+        Ok(self.cache().limit()?.unwrap_or(self.cache_limit))
     }
 }
 
@@ -96,7 +96,7 @@ impl Builder {
     }
 
     /// The size in bytes that the cache is reduced to after each build.
-    pub fn cache_limit(&self) -> u64 {
+    pub fn cache_limit(&self) -> io::Result<u64> {
         self.0.cache_limit()
     }
 
@@ -113,11 +113,11 @@ pub fn reset(directory: &Path) -> io::Result<()> {
     run::remove_all(directory)?;
     // They are empty, and may be those of another data directory.
     drop(sandbox::remove_leftovers());
-    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
-        let name = entry.file_name().to_string_lossy().into_owned();
+    for entry in util::fs::list(directory)? {
+        let name = entry.name.to_string_lossy().into_owned();
         // The prefix also matches the temporary file of an interrupted write.
         if ["runs", "steps", "mounts", "memo"].contains(&name.as_str()) || name.starts_with("limit") {
-            kubelet_runtime::files::remove(&entry.path())?;
+            kubelet_runtime::files::remove(&entry.path)?;
         }
     }
     // It stays if it has other files or is a mount point.

@@ -1,6 +1,5 @@
 //! What all steps that change files share: the cache key, the lookup, the writable layer and its commit.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -85,7 +84,10 @@ impl Job {
         }
         let (workspace, lower) = (Workspace::new(build)?, self.lower(build));
         // As in Docker, the user need not exist yet. The directory is then root's.
-        let chown = owner::resolve(user, &lower).ok();
+        let chown = match owner::resolve(user, &lower) {
+            Err(error) if error.is::<std::io::Error>() => return Err(error),
+            owner => owner.ok(),
+        };
         workspace.write(&lower, |root| {
             let target = Target { root: root.to_owned(), chown, chmod: None, cancel: &build.cancel };
             target.make_directories(&target.resolve(Path::new(path))?, DIRECTORY_MODE)
@@ -119,7 +121,7 @@ impl Job {
     pub fn commit(&self, build: &Build, workspace: &Workspace, key: Option<String>) -> Result<Done> {
         let upper = workspace.upper();
         build.meter.settle(workspace.path(), &upper)?;
-        let is_empty = fs::read_dir(&upper)?.next().is_none();
+        let is_empty = util::fs::list(&upper)?.is_empty();
         let commit = || build.settings.images.commit_directory(&upper, &self.parent.layers, &build.hold);
         let layer = (!is_empty).then(commit).transpose().context("store the layer")?;
         let entry = Entry {

@@ -68,9 +68,10 @@ fn reserve(layout: &Layout) -> Result<(String, File)> {
         let directory = layout.directories(&name).into_iter().next().context("no cgroups are mounted")?;
         fs::create_dir(&directory).with_context(|| format!("create {}", directory.display()))?;
         // Until it is locked, another run may remove it as a leftover.
-        if let Ok(lock) = File::open(&directory)
+        if let Some(lock) =
+            util::fs::optional(File::open(&directory)).with_context(|| format!("open {}", directory.display()))?
             && lock.try_lock().is_ok()
-            && directory.exists()
+            && util::fs::exists(&directory)?
         {
             return Ok((name, lock));
         }
@@ -82,9 +83,9 @@ fn sweep(layout: &Layout) -> io::Result<()> {
     let Some(root) = layout.directories("").into_iter().next() else {
         return Ok(());
     };
-    for entry in fs::read_dir(root)?.flatten() {
-        if let Some(name) = entry.file_name().to_str().filter(|name| name.starts_with(PREFIX))
-            && let Ok(lock) = File::open(entry.path())
+    for entry in util::fs::list(root)? {
+        if let Some(name) = entry.name.to_str().filter(|name| name.starts_with(PREFIX))
+            && let Ok(lock) = File::open(&entry.path)
             && lock.try_lock().is_ok()
         {
             layout.remove(name)?;

@@ -112,6 +112,10 @@ fn space(path: &Path) -> Option<Space> {
 fn size(directory: &Path) -> u64 {
     let (mut bytes, mut pending) = (0u64, vec![directory.to_owned()]);
     while let Some(directory) = pending.pop() {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a program decides the size, and the next poll counts what this one misses"
+        )]
         let entries = match fs::read_dir(directory) {
             Err(error) if error.raw_os_error() == Some(libc::ENAMETOOLONG) => return u64::MAX,
             entries => entries.into_iter().flatten().flatten(),

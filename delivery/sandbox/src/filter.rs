@@ -101,7 +101,8 @@ fn install(pid: i32, rules: &[Rule]) -> Result<Connection> {
         let mut nft = Connection::open()?;
         nft.apply(table(Family::Ip, rules))?;
         // The network turns IPv6 off, unless /proc/sys is read-only.
-        if fs::read_to_string("/proc/sys/net/ipv6/conf/default/disable_ipv6").is_ok_and(|text| text.trim() == "0") {
+        let disabled = util::fs::read_to_string("/proc/sys/net/ipv6/conf/default/disable_ipv6")?;
+        if disabled.is_some_and(|text| text.trim() == "0") {
             nft.apply(table(Family::Ip6, &[own_loopback(), Rule::new().drop()]))?;
         }
         Ok(nft)

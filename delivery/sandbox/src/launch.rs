@@ -79,7 +79,7 @@ pub fn start(command: &Command, root: &Root<'_>, cgroup: &Cgroup, handshake: Han
         nix::unistd::sethostname("localhost")?;
         ensure!(handshake.thread.send(nix::unistd::gettid().as_raw()).is_ok(), "the caller has ended");
         root.enter()?;
-        ensure!(directory.is_dir(), "the working directory {} does not exist", directory.display());
+        ensure!(util::fs::is_dir(directory)?, "the working directory {} does not exist", directory.display());
         handshake.connected.recv().context("the caller has ended")?;
         unshare(CloneFlags::CLONE_NEWPID).context("create a PID namespace")?;
         program.spawn().context("start it")

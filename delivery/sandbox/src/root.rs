@@ -96,7 +96,10 @@ impl<'a> Root<'a> {
     }
 
     fn add_system(&mut self, path: &Path) {
-        if path.exists() && !self.mounts.keys().any(|outer| path.starts_with(outer)) {
+        // After an error other than a refusal, the mount finds out, and reports it.
+        let exists =
+            util::fs::exists(path).unwrap_or_else(|error| error.kind() != std::io::ErrorKind::PermissionDenied);
+        if exists && !self.mounts.keys().any(|outer| path.starts_with(outer)) {
             self.mounts.insert(path.to_owned(), Access::System);
         }
     }
@@ -118,11 +121,15 @@ impl<'a> Root<'a> {
             .context("make mounts private")?;
         let mut trees = Vec::new();
         for (path, access) in &self.mounts {
-            trees.push((path, path.is_dir(), open(path, access).with_context(|| format!("mount {}", path.display()))?));
+            trees.push((
+                path,
+                util::fs::is_dir(path)?,
+                open(path, access).with_context(|| format!("mount {}", path.display()))?,
+            ));
         }
         empty_root().context("change the root")?;
         for directory in ["/dev", "/etc", "/proc", "/tmp", PROGRAMS, SECRETS] {
-            fs::create_dir_all(directory)?;
+            util::fs::create_dir_all(directory)?;
         }
         tmpfs("/tmp", "mode=1777")?;
         for (path, is_directory, tree) in trees {
@@ -196,9 +203,9 @@ fn open(path: &Path, access: &Access) -> Result<OwnedFd> {
 
 fn attach(tree: &OwnedFd, path: &Path, is_directory: bool) -> Result<()> {
     if is_directory {
-        fs::create_dir_all(path)?;
-    } else if !path.exists() {
-        fs::create_dir_all(path.parent().unwrap_or(path))?;
+        util::fs::create_dir_all(path)?;
+    } else if !util::fs::exists(path)? {
+        util::fs::create_dir_all(path.parent().unwrap_or(path))?;
         File::create(path)?;
     }
     Ok(mount::attach_tree(tree, path)?)

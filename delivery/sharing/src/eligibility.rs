@@ -21,7 +21,7 @@ pub(super) struct Examined {
 pub(super) fn examine(layout: &Layout, store: &Store, tag: &str, how: Provenance) -> Result<Option<Examined>> {
     let Some((mut image_id, image)) = store.find(tag)? else { return Ok(None) };
     let is_exportable = store.is_exportable(&image_id)?;
-    let mut records = LocalTags::new(&layout.runtime()).all();
+    let mut records = LocalTags::new(&layout.runtime()).all()?;
     records.retain(|record| record.spec.image_id == image_id && record.scope != Scope::Private);
     let history = History {
         was_built: records.iter().any(|record| !record.spec.pull_first),

@@ -49,10 +49,11 @@ pub async fn publish(layout: &Layout, store: &Store, tags: &[String], how: Prove
         recorded.push(tag);
     }
     notes.extend(announce(layout, store, &recorded).await);
-    let is_unshared =
-        |tag: &&String| local_tags.get(tag).is_some_and(|it| matches!(it.scope, Scope::Pending | Scope::Node));
+    // This only decides a note.
+    let scope = |tag: &str| Some(local_tags.get(tag).ok()??.scope);
+    let is_unshared = |tag: &&String| matches!(scope(tag), Some(Scope::Pending | Scope::Node));
     let unshared: Vec<String> = recorded.iter().filter(is_unshared).map(|tag| familiar(tag)).collect();
-    if layout.is_agent() && !unshared.is_empty() {
+    if !unshared.is_empty() && matches!(layout.is_agent(), Ok(true)) {
         notes.push(format!(
             "note: {} is local to this node only; to share an image, build or load it on a server, or set KUBECONFIG \
              to an administrator's kubeconfig",
@@ -72,7 +73,7 @@ pub async fn transferred(layout: &Layout, store: &Store, name: &str) -> Result<O
     let failed = || format!("record that a registry has the tag {}", familiar(&tag));
     let Some((image_id, image)) = store.find(&tag).with_context(failed)? else { return Ok(Outcome::default()) };
     let local_tags = LocalTags::new(&layout.runtime());
-    match local_tags.get(&tag).filter(|record| record.spec.image_id == image_id) {
+    match local_tags.get(&tag).with_context(failed)?.filter(|record| record.spec.image_id == image_id) {
         Some(old) => {
             let scope = if old.scope == Scope::Shared { Scope::Pushed } else { old.scope };
             let new = LocalTag { spec: Spec { pull_first: true, ..old.spec.clone() }, scope, ..old.clone() };
@@ -93,13 +94,13 @@ pub async fn transferred(layout: &Layout, store: &Store, name: &str) -> Result<O
 pub async fn withdraw(layout: &Layout, store: &Store, tags: &[String]) -> Result<Outcome> {
     let mut gone = whole_tags(tags);
     let local_tags = LocalTags::new(&layout.runtime());
-    for record in local_tags.all() {
+    for record in local_tags.all().context("read the shared tags")? {
         let tag = &record.spec.tag;
-        if gone.contains(tag) && matches!(store.find(tag), Ok(None)) {
+        if gone.contains(tag) && store.find(tag)?.is_none() {
             let removed = LocalTag { scope: Scope::Removed, ..record.clone() };
             // On a full disk, the running node must still be told.
             drop(local_tags.swap(&record, Some(&removed)));
-        } else if is_removed(store, &record) {
+        } else if is_removed(store, &record)? {
             gone.insert(record.spec.tag);
         }
     }
@@ -108,8 +109,8 @@ pub async fn withdraw(layout: &Layout, store: &Store, tags: &[String]) -> Result
 
 /// Whether a command removed the tag, or the store has lost its image. A missing tag alone does not count: the kubelet
 /// moves it when it pulls for a Pod, and may collect the pulled image later.
-fn is_removed(store: &Store, record: &LocalTag) -> bool {
-    record.scope == Scope::Removed || matches!(store.find(&record.spec.image_id), Ok(None))
+fn is_removed(store: &Store, record: &LocalTag) -> Result<bool> {
+    Ok(record.scope == Scope::Removed || store.find(&record.spec.image_id)?.is_none())
 }
 
 fn whole_tags(names: &[String]) -> BTreeSet<String> {
@@ -132,7 +133,9 @@ async fn announce(layout: &Layout, store: &Store, tags: &[String]) -> Vec<String
         return Vec::new();
     }
     let mut notes = Vec::new();
-    let kubeconfig = std::env::var_os("KUBECONFIG").filter(|paths| !paths.is_empty() && layout.is_agent());
+    // If the role is unknown, the attempt below reports that.
+    let may_be_agent = || !matches!(layout.is_agent(), Ok(false));
+    let kubeconfig = std::env::var_os("KUBECONFIG").filter(|paths| !paths.is_empty() && may_be_agent());
     if let Some(path) = kubeconfig.and_then(|paths| std::env::split_paths(&paths).next()) {
         let shown = path.display().to_string();
         match Box::pin(as_administrator(layout, store, tags, path)).await {
@@ -151,6 +154,9 @@ async fn announce(layout: &Layout, store: &Store, tags: &[String]) -> Vec<String
 }
 
 async fn as_administrator(layout: &Layout, store: &Store, tags: &[String], path: PathBuf) -> Result<Vec<String>> {
+    if !layout.is_agent()? {
+        return Ok(Vec::new());
+    }
     // KUBECONFIG may be set for other work, and nothing must be written to that cluster.
     let config = client::kubeconfig::resolve(client::kubeconfig::read(&path)?, &KubeConfigOptions::default()).await?;
     let authorities = server::tls::certificates(&layout.pki().join("ca.crt"))?;
@@ -182,7 +188,8 @@ mod tests {
         let config = br#"{"os": "linux", "rootfs": {"type": "layers", "diff_ids": []}}"#;
         store.add_image(config, &tags, Origin::Cox).unwrap();
         publish(&layout, &store, &tags, Provenance::Loaded).await.unwrap();
-        let is_overdue = || is_removed(&store, &LocalTags::new(&layout.runtime()).get(&tags[0]).unwrap());
+        let is_overdue =
+            || is_removed(&store, &LocalTags::new(&layout.runtime()).get(&tags[0]).unwrap().unwrap()).unwrap();
 
         store.untag(&tags[0]).unwrap();
         withdraw(&layout, &store, &[]).await.unwrap();

@@ -52,11 +52,13 @@ pub(super) fn node_names(client: &Client) -> Api<Lean> {
 
 impl Reconciler<'_> {
     /// The tags that were recorded or removed earlier, and of which the cluster does not know yet.
-    pub fn overdue(&self) -> Vec<String> {
-        let records = self.local_tags.all().into_iter();
-        let overdue =
-            records.filter(|it| matches!(it.scope, Scope::Pending | Scope::Pushed) || is_removed(self.store, it));
-        overdue.map(|record| record.spec.tag).collect()
+    pub fn overdue(&self) -> Result<Vec<String>> {
+        let records = self.local_tags.all().context("read the shared tags")?.into_iter();
+        // A tag whose image cannot be looked up is included, so that it is reported and retried.
+        let overdue = records.filter(|it| {
+            matches!(it.scope, Scope::Pending | Scope::Pushed) || is_removed(self.store, it).unwrap_or(true)
+        });
+        Ok(overdue.map(|record| record.spec.tag).collect())
     }
 
     /// Reconciles the tags that a command has just changed, and earlier ones. After an error, it can be repeated.
@@ -100,7 +102,7 @@ impl Reconciler<'_> {
     }
 
     async fn one(&self, tag: &str, situation: Situation, report: &mut Report) -> Result<()> {
-        let record = self.local_tags.get(tag);
+        let record = self.local_tags.get(tag)?;
         let tagged = self.store.find(tag)?.map(|(id, _)| id);
         let name = object_name(tag, record.as_ref().map_or(architecture(), |record| &record.spec.architecture));
         let existing = if situation.is_installed { object::get(self.client, &name).await? } else { None };

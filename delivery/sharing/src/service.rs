@@ -220,9 +220,10 @@ impl Service {
     async fn reconcile(&self, store: &Store, fresh: &[String], report: &mut Report) -> Result<()> {
         let local_tags = LocalTags::new(&self.layout.runtime());
         let reconciler = Reconciler { client: &self.client, store, local_tags, node: &self.node, rights: self.rights };
-        let earlier = if self.rights == Rights::Write { reconciler.overdue() } else { Vec::new() };
+        let earlier = if self.rights == Rights::Write { reconciler.overdue() } else { Ok(Vec::new()) };
         let failed = |error| Report { failures: vec![Failure { is_fresh: true, error }], ..Report::default() };
-        *report = reconciler.run(fresh, &earlier).await.unwrap_or_else(failed);
+        *report = reconciler.run(fresh, earlier.as_deref().unwrap_or_default()).await.unwrap_or_else(failed);
+        report.failures.extend(earlier.err().map(|error| Failure { is_fresh: false, error }));
         for Failure { is_fresh, error } in &report.failures {
             let error = message(&**error);
             if self.rights == Rights::Read {

@@ -54,6 +54,7 @@ impl Kind {
 
 /// What is in `root`, without the ignored paths, sockets, pipes and devices. It follows no link.
 pub fn list(root: &Path, ignore: &Ignore) -> Result<Vec<Entry>> {
+    ensure!(util::fs::is_dir(root)?, "{} is not a directory", root.display());
     let mut entries = Vec::new();
     add_directory(root, "", ignore, &mut entries)?;
     Ok(entries)
@@ -61,17 +62,14 @@ pub fn list(root: &Path, ignore: &Ignore) -> Result<Vec<Entry>> {
 
 /// `prefix` is the directory's path in the list, with its slash.
 fn add_directory(directory: &Path, prefix: &str, ignore: &Ignore, entries: &mut Vec<Entry>) -> Result<()> {
-    let children = fs::read_dir(directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
-    let mut children = children.with_context(|| format!("read {}", directory.display()))?;
-    children.sort_by_cached_key(fs::DirEntry::file_name);
-    for child in children {
-        let (full, path) = (child.path(), format!("{prefix}{}", child.file_name().display()));
+    for child in util::fs::list(directory)? {
+        let (full, path) = (child.path, format!("{prefix}{}", child.name.display()));
         let (failed, is_ignored) = (|| format!("read {}", full.display()), ignore.excludes(&path));
-        let metadata = child.metadata().with_context(failed)?;
+        let metadata = full.symlink_metadata().with_context(failed)?;
         if is_ignored && !(metadata.is_dir() && ignore.may_contain_included(&path)) {
             continue;
         }
-        ensure!(child.file_name().to_str().is_some(), "the name of {} is not UTF-8", full.display());
+        ensure!(child.name.to_str().is_some(), "the name of {} is not UTF-8", full.display());
         ensure!(entries.len() < MAX_ENTRIES, "there are more than {MAX_ENTRIES} files");
         if metadata.is_dir() {
             entries.push(Entry { path: path.clone(), kind: Kind::Directory { mode: metadata.mode() } });

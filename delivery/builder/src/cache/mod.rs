@@ -7,7 +7,7 @@ pub mod memo;
 pub mod mounts;
 mod prune;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -57,7 +57,7 @@ impl Cache {
 
     /// Returns a step's result, with its layer added to `hold`.
     pub fn lookup(&self, key: &str, hold: &Hold) -> Option<Entry> {
-        let entry: Entry = read_json(&self.steps().join(key))?;
+        let entry: Entry = read_json(&self.steps().join(key)).ok().flatten()?;
         let is_present = |layer: &Layer| hold.add(std::slice::from_ref(&layer.chain_id)).is_ok();
         entry.layer.as_ref().is_none_or(is_present).then_some(entry)
     }
@@ -79,7 +79,7 @@ impl Cache {
     }
 
     /// The limit that [`Cache::set_limit`] stored.
-    pub fn limit(&self) -> Option<u64> {
+    pub fn limit(&self) -> io::Result<Option<u64>> {
         read_json(&self.directory.join("limit"))
     }
 
@@ -89,8 +89,8 @@ impl Cache {
     }
 }
 
-fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
-    serde_json::from_slice(&fs::read(path).ok()?).ok()
+fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    Ok(util::fs::read(path)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 
 /// Replaces a file that other processes may replace at the same time.
@@ -108,11 +108,7 @@ fn touch(path: &Path, time: SystemTime) {
 
 /// The paths in a directory, which may be missing.
 pub fn children(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    match fs::read_dir(directory) {
-        Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(io::Error::new(error.kind(), format!("read {}: {error}", directory.display()))),
-    }
+    Ok(util::fs::list(directory)?.into_iter().map(|entry| entry.path).collect())
 }
 
 /// Creates a directory if it is missing, and waits for an exclusive lock on it. The lock ends with the result.

@@ -59,7 +59,7 @@ impl Lease {
     /// Records the new size. Returns a marker for [`Cache::sync_mounts`].
     pub fn release(self, share: String) -> io::Result<PathBuf> {
         let path = self.directory.join(RECORD);
-        let created = read_json::<Record>(&path).map_or_else(SystemTime::now, |record| record.created);
+        let created = read_json::<Record>(&path)?.map_or_else(SystemTime::now, |record| record.created);
         let bytes = files::usage(&self.data()).0;
         replace(&path, &serde_json::to_vec(&Record { id: self.id, bytes, created, share })?)?;
         Ok(self.marker)
@@ -77,7 +77,7 @@ fn is_locked(attempt: Result<(), TryLockError>) -> io::Result<bool> {
 /// Empties a directory. `data/` is renamed first, so that an interruption cannot leave a part of it in use.
 fn clear(directory: &Path) -> io::Result<()> {
     files::remove(&directory.join("old"))?;
-    if directory.join("data").exists() {
+    if util::fs::exists(directory.join("data"))? {
         fs::rename(directory.join("data"), directory.join("old"))?;
     }
     children(directory)?.iter().try_for_each(|path| files::remove(path))
@@ -109,7 +109,7 @@ impl Cache {
             File::create(&marker)?;
             lock.sync_all()?;
             let lease = Lease { key: wanted.key.clone(), id: wanted.id.clone(), directory, marker, _lock: lock };
-            if !lease.data().exists() {
+            if !util::fs::exists(lease.data())? {
                 let new = lease.directory.join("new");
                 files::remove(&new)?;
                 create(&wanted.key, &new)?;
@@ -148,7 +148,7 @@ impl Cache {
     /// Removes a directory unless it is in use. Returns whether it did.
     pub(super) fn remove_mount(&self, directory: &Path) -> io::Result<bool> {
         let _exclusive = lock_directory(&self.mounts())?;
-        let Ok(file) = File::open(directory) else { return Ok(false) };
+        let Some(file) = util::fs::optional(File::open(directory))? else { return Ok(false) };
         if !is_locked(file.try_lock())? {
             return Ok(false);
         }

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -59,8 +58,8 @@ struct Listed {
     layer: Option<String>,
 }
 
-fn modified(path: &Path) -> SystemTime {
-    fs::metadata(path).and_then(|metadata| metadata.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
+fn modified(path: &Path) -> io::Result<SystemTime> {
+    util::fs::metadata(path)?.map_or(Ok(SystemTime::UNIX_EPOCH), |metadata| metadata.modified())
 }
 
 fn name(path: &Path) -> String {
@@ -79,8 +78,9 @@ impl Cache {
         let in_images: BTreeSet<_> = images.by_id.values().flat_map(|record| &record.layers).collect();
         let mut all = Vec::new();
         for path in children(&self.steps())? {
-            let last_used = modified(&path);
-            let Some(entry) = read_json::<Entry>(&path).filter(|_| path.extension().is_none()) else {
+            let last_used = modified(&path)?;
+            let is_entry = path.extension().is_none() && util::fs::is_file(&path)?;
+            let Some(entry) = is_entry.then(|| read_json::<Entry>(&path)).transpose()?.flatten() else {
                 if last_used.elapsed().is_ok_and(|age| age > WRITE_TIMEOUT) {
                     files::remove(&path)?;
                 }
@@ -89,7 +89,8 @@ impl Cache {
             let layer = entry.layer.as_ref().map(|layer| layer.chain_id.clone());
             // The kubelet removes cached layers when the disk is full. Their entries can never be used again.
             // `has_layers` would read every unsynced layer after a reboot.
-            if !self.images.directories(layer.as_slice()).iter().all(|directory| directory.exists()) {
+            let directories = self.images.directories(layer.as_slice());
+            if !directories.first().map_or(Ok(true), util::fs::exists)? {
                 files::remove(&path)?;
                 continue;
             }
@@ -106,15 +107,12 @@ impl Cache {
         }
         for path in children(&self.mounts())? {
             let file = path.join(RECORD);
+            let changed = modified(&path)?;
             // Its first step still runs, or was killed.
-            let unrecorded = || Record {
-                id: String::new(),
-                bytes: files::usage(&path).0,
-                created: modified(&path),
-                share: String::new(),
-            };
-            let Record { id, bytes, created, share } = read_json(&file).unwrap_or_else(unrecorded);
-            let (description, last_used) = (format!("cache mount {id}"), modified(&file).max(created));
+            let unrecorded =
+                || Record { id: String::new(), bytes: files::usage(&path).0, created: changed, share: String::new() };
+            let Record { id, bytes, created, share } = read_json(&file)?.unwrap_or_else(unrecorded);
+            let (description, last_used) = (format!("cache mount {id}"), modified(&file)?.max(created));
             let record =
                 CacheRecord { id: name(&path), description, is_mount: true, shared: false, bytes, created, last_used };
             all.push(Listed { record, path, depth: 0, share, layer: None });
@@ -183,7 +181,7 @@ impl Cache {
     /// Releases the layers that have no entry, and returns the bytes that this frees.
     fn collect(&self) -> io::Result<u64> {
         for key in self.images.retained(OWNER)? {
-            if !self.steps().join(&key).exists() {
+            if !util::fs::exists(self.steps().join(&key))? {
                 self.images.release(OWNER, &key)?;
             }
         }

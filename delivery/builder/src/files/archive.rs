@@ -73,7 +73,7 @@ pub fn extract_at(stream: impl Read, target: &Target<'_>, at: &Extraction<'_>) -
     }
     for (path, time) in directories {
         // A later entry may have replaced it, or one of its parents.
-        if target.resolve(&path)? == path && target.existing(&path).is_some() {
+        if target.resolve(&path)? == path && target.existing(&path)?.is_some() {
             set_time(&target.at(&path), time, 0)?;
         }
     }
@@ -103,7 +103,7 @@ fn create(
     let Some(path) = locate(target, at, &entry.path)? else { return Ok(None) };
     target.make_directories(path.parent().unwrap_or(Path::new("")), DIRECTORY_MODE)?;
     let (full, header) = (target.at(&path), &entry.header);
-    let existing = target.existing(&path);
+    let existing = target.existing(&path)?;
     let merges = entry.kind.is_dir() && existing.as_ref().is_some_and(fs::Metadata::is_dir);
     if existing.is_some() && !merges {
         (at.remove)(&full, entry.kind.is_dir())?;

@@ -50,3 +50,14 @@ fn shown(path: &Path) -> String {
 pub fn clean(path: &Path) -> PathBuf {
     kubelet_runtime::paths::resolve(path, |_| None).unwrap_or_default()
 }
+
+/// Resolves the links in `path`. `None` if there are too many. A link that cannot be read is an error.
+fn resolve(
+    path: &Path,
+    read_link: impl Fn(&Path) -> std::io::Result<Option<PathBuf>>,
+) -> std::io::Result<Option<PathBuf>> {
+    let failure = std::cell::Cell::new(None);
+    let read_link = |path: &Path| read_link(path).map_err(|error| failure.set(Some(error))).ok().flatten();
+    let resolved = kubelet_runtime::paths::resolve(path, read_link);
+    failure.take().map_or(Ok(resolved), Err)
+}

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use dockerfile::Chmod;
-use kubelet_runtime::paths;
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
 use nix::sys::time::TimeSpec;
@@ -42,12 +41,16 @@ impl Target<'_> {
 
     /// Follows all links in `path` inside the root.
     pub fn resolve(&self, path: &Path) -> Result<PathBuf> {
-        let read_link = |path: &Path| fs::read_link(self.at(path)).ok();
-        paths::resolve(path, read_link).with_context(|| format!("{}: too many levels of symlinks", shown(&clean(path))))
+        let read_link = |path: &Path| match fs::read_link(self.at(path)) {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::ENOENT | libc::ENOTDIR)) => Ok(None),
+            link => link.map(Some),
+        };
+        let resolved = super::resolve(path, read_link).with_context(|| format!("resolve {}", shown(&clean(path))))?;
+        resolved.with_context(|| format!("{}: too many levels of symlinks", shown(&clean(path))))
     }
 
-    pub(super) fn existing(&self, path: &Path) -> Option<Metadata> {
-        self.at(path).symlink_metadata().ok()
+    pub(super) fn existing(&self, path: &Path) -> io::Result<Option<Metadata>> {
+        util::fs::symlink_metadata(self.at(path))
     }
 
     /// Creates a resolved directory and its missing parents. Existing ones stay as they are.
@@ -55,7 +58,7 @@ impl Target<'_> {
         let mut reached = PathBuf::new();
         for name in path {
             reached.push(name);
-            match self.existing(&reached) {
+            match self.existing(&reached)? {
                 Some(metadata) => ensure!(metadata.is_dir(), "{} is not a directory", shown(&reached)),
                 None => {
                     let (full, owner) = (self.at(&reached), self.chown.unwrap_or_default());
@@ -69,7 +72,7 @@ impl Target<'_> {
 
     /// Creates an empty directory or file, unless the path exists or a link leads elsewhere.
     pub fn make_mount_point(&self, path: &Path, is_directory: bool) -> Result<()> {
-        if self.resolve(path)? != path || self.existing(path).is_some() {
+        if self.resolve(path)? != path || self.existing(path)?.is_some() {
             return Ok(());
         }
         if is_directory {
@@ -90,7 +93,7 @@ impl Target<'_> {
         let mut path = self.resolve(Path::new(destination))?;
         let (root, mut links) = (&selection.root, Links::new());
         if !root.metadata.is_dir() {
-            if destination.ends_with('/') || self.existing(&path).is_some_and(|metadata| metadata.is_dir()) {
+            if destination.ends_with('/') || self.existing(&path)?.is_some_and(|metadata| metadata.is_dir()) {
                 path.push(&selection.name);
             }
             self.make_directories(path.parent().unwrap_or(Path::new("")), self.parent_mode())?;
@@ -100,7 +103,7 @@ impl Target<'_> {
         let mut directories = Vec::new();
         for item in &selection.items {
             let to = path.join(&item.relative);
-            if item.implied && self.existing(&to).is_some_and(|metadata| metadata.is_dir()) {
+            if item.implied && self.existing(&to)?.is_some_and(|metadata| metadata.is_dir()) {
                 continue;
             }
             self.copy_entry(tree, &item.entry, &to, &mut links).with_context(|| format!("copy to {}", shown(&to)))?;
@@ -127,7 +130,7 @@ impl Target<'_> {
     fn copy_entry(&self, tree: &Tree, entry: &Entry, path: &Path, links: &mut Links) -> Result<()> {
         check_canceled(self.cancel)?;
         let (full, metadata) = (self.at(path), &entry.metadata);
-        match (self.existing(path).map(|existing| existing.is_dir()), metadata.is_dir()) {
+        match (self.existing(path)?.map(|existing| existing.is_dir()), metadata.is_dir()) {
             (None, true) => fs::create_dir(&full)?,
             (None, false) | (Some(true), true) => {}
             (Some(false), false) => fs::remove_file(&full)?,

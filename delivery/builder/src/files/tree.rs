@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dockerfile::Ignore;
-use kubelet_runtime::paths;
 use kubelet_runtime::rootfs::View;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2, readlinkat};
 use util::sort::Sort;
@@ -81,19 +80,20 @@ impl Tree {
 
     /// What `path` leads to, with all links followed. An ignored link does not exist. The result may be ignored.
     pub fn find(&self, path: &Path) -> io::Result<Option<Entry>> {
-        let read_link = |path: &Path| self.entry(path).ok()?.link.filter(|_| !self.is_ignored(path));
-        let path = paths::resolve(path, read_link).ok_or(io::Error::from_raw_os_error(libc::ELOOP))?;
-        match self.entry(&path) {
-            Ok(entry) => Ok(Some(entry).filter(|entry| entry.link.is_none())),
+        let entry = |path: &Path| match self.entry(path) {
             Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)) => Ok(None),
-            Err(error) => Err(error),
-        }
+            entry => entry.map(Some),
+        };
+        let read_link = |path: &Path| Ok(entry(path)?.and_then(|entry| entry.link).filter(|_| !self.is_ignored(path)));
+        let path = super::resolve(path, read_link)?.ok_or(io::Error::from_raw_os_error(libc::ELOOP))?;
+        Ok(entry(&path)?.filter(|entry| entry.link.is_none()))
     }
 
     /// The entries of a directory, sorted by name. Ignored ones are included.
     pub fn list(&self, path: &Path) -> io::Result<Vec<Entry>> {
         let directory = self.open(path, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
         let mut entries = Vec::new();
+        #[expect(clippy::disallowed_methods, reason = "entries are inspected through the open directory")]
         for child in fs::read_dir(descriptor_path(&directory))? {
             let child = child?;
             let (name, metadata) = match child.metadata() {

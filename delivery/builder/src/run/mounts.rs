@@ -183,15 +183,15 @@ impl Prepared {
     /// Creates the targets of mounts inside bind mounts, which the runtime cannot do in a read-only one.
     /// `copies` has the target and the source of each bind mount.
     fn create_mount_points(&self, build: &Build, copies: &[(&Path, PathBuf)]) -> Result<()> {
-        let binds = self.binds.iter().map(|bind| (&bind.container_path, Path::new(&bind.host_path).is_dir()));
-        for (inner, is_directory) in binds.chain(self.tmpfs.iter().map(|tmpfs| (&tmpfs.path, true))) {
+        let binds = self.binds.iter().map(|bind| (&bind.container_path, util::fs::is_dir(&bind.host_path)));
+        for (inner, is_directory) in binds.chain(self.tmpfs.iter().map(|tmpfs| (&tmpfs.path, Ok(true)))) {
             let around =
                 copies.iter().filter_map(|(outer, root)| Some((Path::new(inner).strip_prefix(outer).ok()?, root)));
             let around = around.filter(|(relative, _)| !relative.as_os_str().is_empty());
             let Some((relative, root)) = around.min_by_key(|(relative, _)| relative.iter().count()) else { continue };
             let target = Target { root: root.clone(), chown: None, chmod: None, cancel: &build.cancel };
             target
-                .make_mount_point(relative, is_directory)
+                .make_mount_point(relative, is_directory?)
                 .with_context(|| format!("create the mount point {inner}"))?;
         }
         Ok(())

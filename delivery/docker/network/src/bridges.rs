@@ -263,14 +263,15 @@ pub(crate) fn routes() -> Result<Vec<Route>> {
 }
 
 /// The destinations of the host's IPv6 routes. A kernel without IPv6 has none.
-fn ipv6_routes() -> Vec<IpNet> {
+fn ipv6_routes() -> Result<Vec<IpNet>> {
     let parse = |line: &str| {
         let mut fields = line.split(' ');
         let address = Ipv6Addr::from_bits(u128::from_str_radix(fields.next()?, 16).ok()?);
         let prefix = u8::from_str_radix(fields.next()?, 16).ok().filter(|prefix| *prefix >= SHORTEST_IPV6_PREFIX)?;
         IpNet::new(address.into(), prefix).ok()
     };
-    std::fs::read_to_string("/proc/thread-self/net/ipv6_route").unwrap_or_default().lines().filter_map(parse).collect()
+    let table = util::fs::read_to_string("/proc/thread-self/net/ipv6_route")?;
+    Ok(table.unwrap_or_default().lines().filter_map(parse).collect())
 }
 
 /// The ranges that the host and its cluster use now, including those of existing bridges.
@@ -278,7 +279,7 @@ pub fn taken(settings: &Settings) -> Result<Vec<Taken>> {
     let mut taken = (settings.ranges)()?.reserved_as_taken();
     let routes = routes()?.into_iter().filter(|route| route.prefix >= SHORTEST_PREFIX);
     let ranges = routes.filter_map(|route| IpNet::new(route.destination.into(), route.prefix).ok());
-    taken.extend(ranges.chain(ipv6_routes()).map(|range| Taken { range, by: User::Route }));
+    taken.extend(ranges.chain(ipv6_routes()?).map(|range| Taken { range, by: User::Route }));
     let dns = NodeDns::read(&settings.resolv_conf);
     for server in dns.host.servers.iter().chain(&dns.behind_stub) {
         if let Ok(address) = server.parse::<IpAddr>() {

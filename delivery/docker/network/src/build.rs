@@ -65,8 +65,9 @@ impl BuildBridge {
             let mut bridges = self.bridges.lock();
             let _lock = self.lock()?;
             let (Bridge { subnet, gateway, .. }, link) = self.ensure(&mut bridges)?;
-            let mut hosts = subnet.hosts();
-            let address = hosts.find(|address| *address != gateway && !namespace::is_leased(*address));
+            let if_free = |address| namespace::is_leased(address).map(|is_leased| (!is_leased).then_some(address));
+            let mut hosts = subnet.hosts().filter(|address| *address != gateway);
+            let address = hosts.find_map(|address| if_free(address).transpose()).transpose()?;
             let address = address.with_context(|| format!("build steps use all addresses of {subnet}"))?;
             let (prefix, mac) = (subnet.prefix_len(), namespace::default_mac(address));
             let interface = Interface {

@@ -159,9 +159,9 @@ pub fn unplug(address: Ipv4Addr) -> Result<()> {
 }
 
 /// Whether an interface has this address. That of an exited container lasts until the kernel has freed its namespace.
-pub fn is_leased(address: Ipv4Addr) -> bool {
+pub fn is_leased(address: Ipv4Addr) -> Result<bool> {
     // `if_nametoindex` would make the kernel run modprobe for a missing link.
-    Socket::open().and_then(|socket| socket.link(&port_name(address))).is_ok_and(|link| link.is_some())
+    Ok(Socket::open().and_then(|socket| socket.link(&port_name(address))).context("look for a link")?.is_some())
 }
 
 /// Whether an interface has an address in the subnet.

@@ -57,10 +57,13 @@ fn children(layer: &Path, directory: &Path) -> io::Result<Vec<(PathBuf, Metadata
         handle => handle?,
     };
     let mut found = Vec::new();
+    #[expect(clippy::disallowed_methods, reason = "entries are inspected through the open directory")]
     for entry in fs::read_dir(format!("/proc/self/fd/{}", handle.as_raw_fd()))? {
         let entry = entry?;
         // It may have been deleted meanwhile.
-        found.extend(entry.metadata().ok().map(|metadata| (directory.join(entry.file_name()), metadata)));
+        found.extend(
+            util::fs::optional(entry.metadata())?.map(|metadata| (directory.join(entry.file_name()), metadata)),
+        );
     }
     Ok(found)
 }

@@ -36,7 +36,7 @@ fn mounts(record: &Record) -> Vec<Mount> {
 /// Extracts an archive into the directory `path` of the container that the client called `name`.
 pub(super) fn extract(archive: impl Read, record: &Record, path: &str, name: &str, query: &Query) -> Result<()> {
     let directory = Path::new("/").join(path).canonicalize().map_err(|error| path_error(&error, path, name))?;
-    if !directory.is_dir() {
+    if !directory.metadata().map_err(|error| path_error(&error, path, name))?.is_dir() {
         return Err(Error::invalid("extraction point is not a directory"));
     }
     let mounts = mounts(record);
@@ -79,9 +79,7 @@ fn remove_tree(root: &Path) -> io::Result<()> {
             fs::remove_file(path)?;
             continue;
         }
-        for entry in path.read_dir()? {
-            remaining.push(entry?.path());
-        }
+        remaining.extend(util::fs::list(&path)?.into_iter().map(|entry| entry.path));
         directories.push(path);
     }
     directories.iter().rev().try_for_each(fs::remove_dir)
@@ -90,7 +88,8 @@ fn remove_tree(root: &Path) -> io::Result<()> {
 /// The IDs of the container's user.
 fn owner(user: &str) -> Result<(u32, u32)> {
     let files = LayerFiles { layers: &[PathBuf::from("/")] };
-    let (passwd, group) = (files.read("etc", "passwd"), files.read("etc", "group"));
+    let read = |name| files.try_read("etc", name).map_err(|error| Error::failed(format!("read /etc/{name}: {error}")));
+    let (passwd, group) = (read("passwd")?, read("group")?);
     let identity = resolve_user(&SecurityContext::default(), user, &passwd, &group).map_err(Error::invalid)?;
     Ok((identity.uid, identity.gid))
 }

@@ -70,9 +70,11 @@ fn mount_layers(
     let mut layers = engine.images.directories(&container.record().layers);
     let (scratch, upper) = (engine.images.scratch()?, container.directory.join("upper"));
     let standard = STANDARD_MOUNTS.map(|(path, is_directory)| MountPoint { path: path.into(), is_directory });
-    let is_directory = |bind: &Bind| bind.source.join(bind.subpath.as_deref().unwrap_or(Path::new(""))).is_dir();
-    let own = binds.iter().map(|bind| MountPoint { path: bind.target.clone(), is_directory: is_directory(bind) });
-    let points: Vec<_> = own.chain(standard).collect();
+    let own = binds.iter().map(|bind| {
+        let is_directory = util::fs::is_dir(bind.source.join(bind.subpath.as_deref().unwrap_or(Path::new(""))))?;
+        Ok(MountPoint { path: bind.target.clone(), is_directory })
+    });
+    let points = own.chain(standard.map(Ok)).collect::<io::Result<Vec<_>>>()?;
     let (layer, topmost_first) = (scratch.path().join("mount-points"), Vec::from_iter(layers.iter().rev().cloned()));
     create_mount_points(&layer, &upper, &topmost_first, &points)?;
     layers.push(layer);
@@ -114,11 +116,12 @@ fn binds(engine: &Engine, container: &Container) -> io::Result<Vec<Bind>> {
     let owner = record.network_container().and_then(|id| engine.containers.find(id).ok());
     let network_files = owner.as_ref().map_or(&container.directory, |owner| &owner.directory);
     // A container that an earlier version started has the sandbox's file.
-    let hostname = Some(container.directory.join(HOSTNAME_FILE)).filter(|path| path.exists());
+    let hostname = container.directory.join(HOSTNAME_FILE);
+    let hostname = util::fs::exists(&hostname)?.then_some(hostname);
     let hostname = hostname.or_else(|| container.current().run.map(|run| engine.core.hostname_file(&run.sandbox_id)));
     for source in [network_files.join("hosts"), network_files.join("resolv.conf")].into_iter().chain(hostname) {
         let target = Path::new("/etc").join(source.file_name().unwrap_or_default());
-        if source.exists() && !binds.iter().any(|bind| target.starts_with(&bind.target)) {
+        if util::fs::exists(&source)? && !binds.iter().any(|bind| target.starts_with(&bind.target)) {
             binds.push(Bind { source, subpath: None, target, read_only: record.host_config.readonly_rootfs });
         }
     }

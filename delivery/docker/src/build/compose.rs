@@ -45,7 +45,7 @@ fn files_of_process(pid: i32) -> Option<Vec<PathBuf>> {
         given.extend(variable.unwrap_or_default().split(':').filter(|name| !name.is_empty()));
     }
     if !given.is_empty() {
-        return Some(given.iter().map(|name| visible(&current.join(name))).filter(|path| path.is_file()).collect());
+        return Some(given.iter().map(|name| visible(&current.join(name))).filter(|path| is_file(path)).collect());
     }
     let start = current.join(values(&arguments, &["--project-directory"]).last().unwrap_or(&""));
     start.ancestors().map(|directory| default_files(&visible(directory))).find(|files| !files.is_empty())
@@ -63,7 +63,12 @@ fn values<'a>(arguments: &[&'a str], names: &[&str]) -> Vec<&'a str> {
 fn default_files(directory: &Path) -> Vec<PathBuf> {
     let paths =
         DEFAULT_NAMES.iter().flat_map(|name| ["yaml", "yml"].map(|end| directory.join(format!("{name}.{end}"))));
-    paths.filter(|path| path.is_file()).collect()
+    paths.filter(|path| is_file(path)).collect()
+}
+
+/// The files only lead to advice, so one that cannot be inspected is left out.
+fn is_file(path: &Path) -> bool {
+    util::fs::is_file(path).unwrap_or(false)
 }
 
 fn read(path: &Path) -> Option<String> {

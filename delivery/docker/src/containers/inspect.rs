@@ -48,7 +48,9 @@ fn describe(engine: &Engine, container: &Container) -> Ordered {
     let (record, state) = (container.record(), container.current());
     let connected = engine.networks.settings_of(&container.id).unwrap_or_default();
     let command = record.config.command();
-    let existing = |name: &str| Some(container.directory.join(name)).filter(|path| path.exists()).unwrap_or_default();
+    // The paths are only shown.
+    let exists = |path: &std::path::PathBuf| util::fs::exists(path).unwrap_or(false);
+    let existing = |name: &str| Some(container.directory.join(name)).filter(exists).unwrap_or_default();
     let lower = engine.images.directories(&record.layers);
     let lower: Vec<_> = lower.iter().rev().map(|path| path.to_string_lossy()).collect();
     let [upper, work] = ["upper", "work"].map(|name| container.directory.join(name).to_string_lossy().into_owned());

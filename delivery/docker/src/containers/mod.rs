@@ -61,13 +61,9 @@ struct Index {
 /// # Errors
 /// A container cannot be read.
 pub fn images_of_containers(directory: &Path) -> io::Result<Vec<String>> {
-    let entries = match std::fs::read_dir(directory.join("containers")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
     let mut ids = Vec::new();
-    for entry in entries {
-        match Container::load(&entry?.path()) {
+    for entry in util::fs::list(directory.join("containers"))? {
+        match Container::load(&entry.path) {
             // It is being created or removed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             container => ids.push(container?.record().image_id.clone()),
@@ -91,19 +87,26 @@ impl Containers {
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         files::private_directory(directory).during("open containers")?;
         let mut index = Index::default();
-        for entry in std::fs::read_dir(directory).during("list containers")? {
-            let path = entry.during("list containers")?.path();
+        for util::fs::Entry { path, kind, .. } in util::fs::list(directory).during("list containers")? {
             match Container::load(&path) {
                 Ok(container) => {
                     index.names.insert(container.record().name.clone(), container.id.clone());
                     index.by_id.insert(container.id.clone(), container);
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => remove::discard(&path),
+                // Without it, the engine would kill its processes, and take its volumes and its image for unused.
+                Err(error) if kind.is_dir() && error.raw_os_error().is_some() => {
+                    return Err(error).during(format!("read the container in {}", path.display()));
+                }
                 // The writable layer may hold data that the user wants back.
                 Err(error) => tracing::error!(path = %path.display(), %error, "skipping an unreadable container"),
             }
         }
-        Ok(Self { directory: directory.to_owned(), index: Mutex::new(index), host: host() })
+        Ok(Self {
+            directory: directory.to_owned(),
+            index: Mutex::new(index),
+            host: host().during("inspect the cgroups")?,
+        })
     }
 
     /// A container by its ID, its name, or a unique prefix of its ID, tried in that order.
@@ -165,15 +168,15 @@ fn not_found(name: &str) -> Error {
     Error::not_found(format!("No such container: {name}"))
 }
 
-fn host() -> plan::Host {
+fn host() -> io::Result<plan::Host> {
     // A cpuset may name any online CPU, whatever the engine's own affinity.
     // SAFETY: sysconf takes no pointers and has no preconditions.
     let cpus = unsafe { libc::sysconf(libc::_SC_NPROCESSORS_ONLN) };
-    plan::Host {
+    Ok(plan::Host {
         hostname: nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned(),
         cpus: cpus.max(1),
-        has_cgroup_v2: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
-    }
+        has_cgroup_v2: util::fs::exists("/sys/fs/cgroup/cgroup.controllers")?,
+    })
 }
 
 /// Emits a container event. Its attributes are the container's labels, name and image, and `extra`.

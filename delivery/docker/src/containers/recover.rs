@@ -77,7 +77,7 @@ fn restore_references(engine: &Engine) -> Result<()> {
         }
     }
     for id in engine.images.retained(LAYER_OWNER).during("list the retained layers")? {
-        if !engine.containers.directory.join(&id).exists() {
+        if !util::fs::exists(engine.containers.directory.join(&id)).during("look for a container")? {
             engine.images.release(LAYER_OWNER, &id).during("release the layers of a removed container")?;
         }
     }

@@ -39,7 +39,12 @@ impl ImagePolicies {
         };
         let mut cached = self.cached.lock();
         if cached.as_ref().is_none_or(|(known, _)| *known != stamp) {
-            *cached = Policies::load(&self.file).map(|policies| (stamp, Arc::new(policies)));
+            let loaded = Policies::load(&self.file).map(Arc::new);
+            // A failed read refuses every image, so the next request reads again.
+            if loaded.as_ref().is_some_and(|policies| policies.revision == "unreadable") {
+                return loaded;
+            }
+            *cached = loaded.map(|policies| (stamp, policies));
         }
         cached.as_ref().map(|(_, policies)| Arc::clone(policies))
     }

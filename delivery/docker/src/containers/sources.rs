@@ -20,7 +20,7 @@ const DOCKER_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 /// The source of a bind mount is missing.
 pub(crate) fn mount_source(engine: &Engine, mount: &MountPoint) -> Result<PathBuf> {
     let source = Path::new(&mount.source);
-    if mount.kind != MountKind::Bind || source.exists() {
+    if mount.kind != MountKind::Bind || util::fs::exists(source).during("invalid mount config for type \"bind\"")? {
         return Ok(source.to_owned());
     }
     // Such a container wants the engine that runs it. A directory at that path would keep a real Docker from starting.
@@ -33,7 +33,7 @@ pub(crate) fn mount_source(engine: &Engine, mount: &MountPoint) -> Result<PathBu
             mount.source
         )));
     }
-    std::fs::create_dir_all(source).during(format!("error while creating mount source path '{}'", mount.source))?;
+    util::fs::create_dir_all(source).during(format!("error while creating mount source path '{}'", mount.source))?;
     Ok(source.to_owned())
 }
 

@@ -111,7 +111,7 @@ async fn run(engine: &Arc<Engine>, container: &Arc<Container>, record: &Record) 
         .during("write the hostname file")?;
     // The runtime would create a missing mount source as a directory, and it runs while the network writes these.
     for path in runtime::NETWORK_FILES.map(|name| placement.network_files.join(name)) {
-        if !path.exists() {
+        if !util::fs::exists(&path).during("create the container's network files")? {
             files::public(&path, b"").during("create the container's network files")?;
         }
     }

@@ -1,6 +1,7 @@
 //! Removes and prunes images.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use axum::response::Response;
@@ -45,7 +46,19 @@ pub(super) async fn prune(engine: Arc<Engine>, query: &Query) -> Result<Response
         for id in engine.images.all().during("list images")?.by_id.keys() {
             // Read again, because removing the images before this one took time.
             let Some((_, record)) = engine.images.find(id).during("list images")? else { continue };
-            let (users, document) = (users(engine, id, &pods), list::document(engine, id));
+            let document = match engine.images.document(id) {
+                // A damaged image can be pruned. After any other error, it is unknown whether the filters spare it.
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::NotFound | ErrorKind::InvalidData | ErrorKind::UnexpectedEof
+                    ) =>
+                {
+                    Default::default()
+                }
+                document => document.during(format!("read image {id}"))?,
+            };
+            let users = users(engine, id, &pods);
             let is_used = users.pod || users.running.is_some() || users.stopped.is_some();
             // Pods on other nodes may need a shared tag.
             let is_shared = record.tags.iter().any(|tag| engine.settings.publisher.is_shared(tag));

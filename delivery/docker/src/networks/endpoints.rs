@@ -255,7 +255,8 @@ impl Manager {
         }
         let free = || addressing.assignable().filter(|address| !used.contains(address));
         let was_own = |address: &IpAddr| self.last_users.get(address).is_some_and(|last| last == container);
-        let is_leased = |address: &IpAddr| matches!(address, IpAddr::V4(address) if namespace::is_leased(*address));
+        let is_leased =
+            |address: &IpAddr| matches!(address, IpAddr::V4(address) if namespace::is_leased(*address).unwrap_or(true));
         free().find(|address| was_own(address) || !is_leased(address)).or_else(|| free().next()).ok_or_else(|| {
             let version = if addressing.gateway.is_ipv4() { 4 } else { 6 };
             Error::failed(format!("no available IPv{version} addresses on this network's address pools: {network}"))

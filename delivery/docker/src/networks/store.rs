@@ -58,8 +58,7 @@ fn file(directory: &Path, id: &str) -> PathBuf {
 /// A damaged file is skipped, so that it cannot keep the engine from starting. An empty one is what a power cut leaves.
 fn read_all<T: DeserializeOwned>(directory: &Path) -> Result<Vec<T>> {
     let mut all = Vec::new();
-    for entry in std::fs::read_dir(directory).during(format_args!("list {}", directory.display()))? {
-        let path = entry.during(format_args!("list {}", directory.display()))?.path();
+    for util::fs::Entry { path, .. } in util::fs::list(directory).during("read the networks")? {
         if path.extension().is_none_or(|extension| extension != "json") {
             continue;
         }

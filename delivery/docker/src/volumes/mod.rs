@@ -92,14 +92,13 @@ impl Volumes {
     pub fn open(directory: &Path, events: Events) -> Result<Self> {
         files::private_directory(directory).during("open volumes")?;
         let mut entries = BTreeMap::new();
-        for entry in fs::read_dir(directory).during("list volumes")? {
-            let folder = entry.during("list volumes")?.path();
+        for util::fs::Entry { path: folder, .. } in util::fs::list(directory).during("list volumes")? {
             let name = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if name.starts_with(TRASH) {
                 discard(&folder);
-            } else if folder.join(DATA).is_dir() {
+            } else if util::fs::is_dir(folder.join(DATA)).during("list volumes")? {
                 // A damaged record must not hide the data, which then counts as a named volume without labels.
-                let record = fs::read(folder.join(RECORD)).unwrap_or_default();
+                let record = util::fs::read(folder.join(RECORD)).during("list volumes")?.unwrap_or_default();
                 let volume = located(serde_json::from_slice(&record).unwrap_or_default(), &name, &folder);
                 entries.insert(name, Entry { volume, users: BTreeSet::new() });
             }
@@ -236,7 +235,7 @@ impl Volumes {
         let write = || {
             files::private_directory(&folder)?;
             files::replace_durably(&folder.join(RECORD), &serde_json::to_vec(&volume)?)?;
-            fs::create_dir_all(folder.join(DATA))?;
+            util::fs::create_dir_all(folder.join(DATA))?;
             files::open_to_all(&folder.join(DATA))?;
             [&folder.join(DATA), &folder, &self.directory].into_iter().try_for_each(|path| files::sync(path))
         };
@@ -324,5 +323,14 @@ mod tests {
         for name in ["..", "../x", "a/b", ".removed-1", "a b", &"a".repeat(256)] {
             assert!(check_name(name).is_err(), "{name}");
         }
+    }
+
+    #[test]
+    fn a_record_that_cannot_be_read_is_not_an_empty_one() {
+        let directory = tempfile::tempdir().unwrap();
+        for name in [DATA, RECORD] {
+            util::fs::create_dir_all(directory.path().join("data").join(name)).unwrap();
+        }
+        assert!(Volumes::open(directory.path(), Events::default()).is_err());
     }
 }

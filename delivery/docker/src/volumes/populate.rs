@@ -33,7 +33,9 @@ pub fn populate(images: &Store, layers: &[String], destination: &str, volume: &V
     let _one_at_a_time = POPULATING.lock();
     let populate = || {
         files::remove(&staging)?;
-        if layers.is_empty() || fs::read_dir(&volume.path)?.next().is_some() {
+        #[expect(clippy::disallowed_methods, reason = "a volume may be huge, and one entry suffices")]
+        let is_needless = layers.is_empty() || fs::read_dir(&volume.path)?.next().transpose()?.is_some();
+        if is_needless {
             return Ok(());
         }
         let view = View::open(&images.directories(layers), None)?;
@@ -64,12 +66,12 @@ fn copy(source: &File, staging: &Path, target: &Path) -> anyhow::Result<()> {
         extracted
     })?;
     // A volume that has files is never populated again, so a power cut must not leave them empty.
-    if fs::read_dir(staging)?.next().is_some() {
+    let entries = util::fs::list(staging)?;
+    if !entries.is_empty() {
         sync_trees(&[staging.to_owned()])?;
     }
-    for entry in fs::read_dir(staging)? {
-        let entry = entry?;
-        fs::rename(entry.path(), target.join(entry.file_name()))?;
+    for entry in entries {
+        fs::rename(&entry.path, target.join(&entry.name))?;
     }
     let metadata = source.metadata()?;
     chown(target, Some(metadata.uid()), Some(metadata.gid()))?;
