@@ -56,7 +56,7 @@ impl Group {
     }
 
     fn create_directories(&self) -> Result<()> {
-        let create = |dir: &PathBuf| fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()));
+        let create = |dir: &PathBuf| util::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()));
         self.layout.all_directories(&self.path).iter().try_for_each(create)
     }
 

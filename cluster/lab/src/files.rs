@@ -1,8 +1,8 @@
 //! A lab's directory, `labs/NAME` in the data directory: its record, its lock, and the files that name its processes.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail};
@@ -53,14 +53,14 @@ impl Files {
 
     /// As [`Self::at`], but creates the data directory first, so that the links in its path are resolved.
     pub fn create(data_dir: &Path, name: &str) -> Result<Self> {
-        if !data_dir.exists() {
+        if !util::fs::exists(data_dir)? {
             create_private(&data_dir.join(LABS).join(CREATED_PARENT))?;
         }
         Self::at(data_dir, name)
     }
 
-    pub fn exists(&self) -> bool {
-        self.dir.join(RECORD).exists()
+    pub fn exists(&self) -> Result<bool> {
+        Ok(util::fs::exists(self.dir.join(RECORD))?)
     }
 
     pub fn read(&self) -> Result<Option<Record>> {
@@ -78,12 +78,13 @@ impl Files {
     }
 
     /// Everything in the directory except the record and its temporary file.
-    pub fn contents(&self) -> impl Iterator<Item = PathBuf> {
-        host::identity::entries(&self.dir).filter(|path| !path.ends_with(RECORD) && !path.ends_with("lab.tmp"))
+    pub fn contents(&self) -> Result<Vec<PathBuf>> {
+        let paths = util::fs::list(&self.dir)?.into_iter().map(|entry| entry.path);
+        Ok(paths.filter(|path| !path.ends_with(RECORD) && !path.ends_with("lab.tmp")).collect())
     }
 
     pub fn remove_contents(&self) -> Result<()> {
-        for path in self.contents() {
+        for path in self.contents()? {
             // The removal stops at mounts below a directory, but would empty one on the directory itself.
             if fs::remove_dir(&path).is_err_and(|error| error.kind() == ErrorKind::ResourceBusy) {
                 bail!("something is mounted on {}\nhint: unmount it and try again", path.display());
@@ -98,7 +99,7 @@ impl Files {
         self.remove_contents()?;
         kubelet_runtime::remove_tree(&self.dir)?;
         let labs = self.data_dir.join(LABS);
-        if host::identity::entries(&labs).all(|path| path.ends_with(CREATED_PARENT)) {
+        if util::fs::list(&labs)?.iter().all(|entry| entry.name == CREATED_PARENT) {
             let was_created = fs::remove_dir(labs.join(CREATED_PARENT)).is_ok();
             // These fail if something else uses the directory by now.
             if fs::remove_dir(&labs).is_ok() && was_created {
@@ -109,13 +110,13 @@ impl Files {
     }
 }
 
-/// The process that a file names, if it still runs.
-pub fn running(path: &Path) -> Option<Process> {
-    state_file::read(path).ok().flatten().filter(Process::is_running)
+/// The process that a file names, if it still runs. A file that a power cut has damaged names none.
+pub fn running(path: &Path) -> Result<Option<Process>> {
+    Ok(util::fs::read(path)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()).filter(Process::is_running))
 }
 
 pub fn create_private(dir: &Path) -> Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).with_context(|| format!("create {}", dir.display()))
+    util::fs::create_dir_all_with_mode(dir, 0o700).with_context(|| format!("create {}", dir.display()))
 }
 
 /// Locks a directory until the result is dropped. `None` if it does not exist, or the previous holder removed it.

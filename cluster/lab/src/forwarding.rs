@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use datadir::state_file;
 use docker_network::Settings;
-use host::identity::entries;
 use host::progress::note;
 use nft::{Connection, Ip};
 
@@ -44,7 +43,7 @@ impl HostLock {
         if is_on || network == Network::Isolated {
             return Ok(());
         }
-        state_file::write(&Path::new(DIR).join(SAVED), &sysctls())?;
+        state_file::write(&Path::new(DIR).join(SAVED), &sysctls()?)?;
         docker_network::enable_forwarding(&settings(), &mut Connection::open().context("open nf_tables")?, Ip::V4)
     }
 
@@ -53,11 +52,11 @@ impl HostLock {
         let (dir, path) = (Path::new(DIR), Path::new(DIR).join(SAVED));
         kubelet_runtime::remove_tree(&dir.join(id))?;
         let Some(saved) = state_file::read::<Sysctls>(&path)? else { return Ok(()) };
-        if entries(dir).any(|entry| entry.is_dir()) {
+        if util::fs::list(dir)?.iter().any(|entry| entry.kind.is_dir()) {
             return Ok(());
         }
         // A cluster, Docker or a VM that started after the lab found forwarding on, and relies on it.
-        let current = sysctls();
+        let current = sysctls()?;
         let added = current.keys().filter(|key| !saved.contains_key(*key));
         let mut links = added.filter_map(|key| Some(key.iter().nth_back(1)?.to_string_lossy()));
         if let Some(link) = links.find(|link| !NEED_NO_FORWARDING.iter().any(|prefix| link.starts_with(prefix))) {
@@ -67,7 +66,8 @@ impl HostLock {
         fs::write(FORWARDING, "0").context("turn off IP forwarding")?;
         for (key, value) in saved.iter().filter(|(key, _)| current.contains_key(*key)) {
             // A link may have been deleted since it was listed.
-            let restored = fs::write(key, value).or_else(|error| if key.exists() { Err(error) } else { Ok(()) });
+            let restored =
+                fs::write(key, value).or_else(|error| if util::fs::exists(key)? { Err(error) } else { Ok(()) });
             restored.with_context(|| format!("restore {}", key.display()))?;
         }
         docker_network::reset(&settings())?;
@@ -88,8 +88,11 @@ fn settings() -> Settings {
 }
 
 /// What the kernel overwrites when [`FORWARDING`] changes.
-fn sysctls() -> Sysctls {
-    let links = entries(Path::new(LINKS)).map(|link| link.join("forwarding"));
-    let all = links.chain([Path::new(LINKS).join("all/accept_redirects")]);
-    all.filter_map(|path| Some((path.clone(), fs::read_to_string(path).ok()?))).collect()
+fn sysctls() -> Result<Sysctls> {
+    let links = util::fs::list(LINKS)?.into_iter().map(|link| link.path.join("forwarding"));
+    let mut all = Sysctls::new();
+    for path in links.chain([Path::new(LINKS).join("all/accept_redirects")]) {
+        all.extend(util::fs::read_to_string(&path)?.map(|value| (path, value)));
+    }
+    Ok(all)
 }

@@ -1,5 +1,6 @@
 //! Creates, opens and removes labs, and switches their machines on.
 
+use std::io::ErrorKind;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
@@ -13,7 +14,7 @@ use crate::cgroups::Group;
 use crate::files::{self, Files, LABS, Record};
 use crate::forwarding::HostLock;
 use crate::node::{self, Node};
-use crate::plan::{Network, Spec};
+use crate::plan::{Network, Spec, check_name};
 use crate::supervisor::{self, Supervisor};
 use crate::teardown::{destroy, switch_off, wait_for_exit};
 use crate::{router, uplink};
@@ -40,7 +41,7 @@ impl Lab {
                  --name selects another lab"
             ),
             Some(Some(owner)) => ensure!(!owner.is_running(), "process {} is creating lab {name}", owner.pid()),
-            None => ensure!(files.contents().next().is_none(), "{} exists and is not a lab", files.dir.display()),
+            None => ensure!(files.contents()?.is_empty(), "{} exists and is not a lab", files.dir.display()),
         }
         let mut lab = Self::build(&files, spec).inspect_err(|_| warn_of_leftovers(&files, destroy(&files)))?;
         drop(lock);
@@ -50,14 +51,14 @@ impl Lab {
 
     fn build(files: &Files, spec: Spec) -> Result<Self> {
         // An earlier creation was interrupted, or the directory of a running lab was deleted.
-        if files.exists() || uplink::exists(files)? {
+        if files.exists()? || uplink::exists(files)? {
             switch_off(files)?;
             files.remove_contents()?;
         }
         let Spec { nodes, network, ipv6, mut avoid, .. } = spec;
         let host = HostLock::take()?;
         // After a reboot, the other labs have no routes.
-        let others = Self::names(&files.data_dir).into_iter().filter(|name| *name != files.name);
+        let others = Self::names(&files.data_dir)?.into_iter().filter(|name| *name != files.name);
         for other in others.filter_map(|name| Self::open(&files.data_dir, &name).ok()) {
             avoid.push(other.subnet().into());
         }
@@ -92,24 +93,31 @@ impl Lab {
     }
 
     /// The names of the labs in a data directory, sorted.
-    pub fn names(data_dir: &Path) -> Vec<String> {
-        let folders = host::identity::entries(&data_dir.join(LABS));
-        let mut names: Vec<_> = folders.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect();
-        names.retain(|name| Files::at(data_dir, name).is_ok_and(|files| files.exists()));
-        names.sort();
-        names
+    pub fn names(data_dir: &Path) -> Result<Vec<String>> {
+        let folders = match util::fs::list(data_dir.join(LABS)) {
+            // Labs are root's, and other users have none.
+            Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotADirectory) => Vec::new(),
+            folders => folders?,
+        };
+        let mut names = Vec::new();
+        for name in folders.into_iter().filter_map(|entry| entry.name.into_string().ok()) {
+            if check_name(&name).is_ok() && Files::at(data_dir, &name)?.exists()? {
+                names.push(name);
+            }
+        }
+        Ok(names)
     }
 
     /// Removes a lab in any state, even with a damaged record. Returns whether there was one.
     pub fn remove(data_dir: &Path, name: &str) -> Result<bool> {
         let files = Files::at(data_dir, name)?;
         let lock = files::lock(&files.dir)?;
-        if lock.is_some() && (files.exists() || files.contents().next().is_none()) {
+        if lock.is_some() && (files.exists()? || files.contents()?.is_empty()) {
             end_creator(&files)?;
             return destroy(&files).map(|()| true);
         }
         // Its directory was deleted while it ran.
-        let is_orphan = !files.exists() && uplink::exists(&files)?;
+        let is_orphan = !files.exists()? && uplink::exists(&files)?;
         if is_orphan {
             switch_off(&files)?;
         }
@@ -135,12 +143,12 @@ impl Lab {
             self.is_complete() && self.is_current()?,
             "lab {name} is not complete\nhint: wait for the command that creates it, or run `cox lab up` again"
         );
-        if !router::is_running(files) || !uplink::exists(files)? {
+        if !router::is_running(files)? || !uplink::exists(files)? {
             Group::of_lab(&files.id)?.remove()?;
             start_network(files, &self.record, HostLock::take()?)?;
         }
-        let mut supervisor = (!supervisor::is_running(files)).then(|| Supervisor::spawn(files)).transpose()?;
-        node::for_each(nodes, |node| if node.is_running() { Ok(()) } else { boot(node) })?;
+        let mut supervisor = (!supervisor::is_running(files)?).then(|| Supervisor::spawn(files)).transpose()?;
+        node::for_each(nodes, |node| if node.init()?.is_some() { Ok(()) } else { boot(node) })?;
         drop(lock);
         supervisor.iter_mut().try_for_each(Supervisor::wait_until_ready)
     }
@@ -157,7 +165,8 @@ impl Lab {
 
     /// Whether the process runs that serves DNS and the Ingress's address.
     pub fn has_supervisor(&self) -> bool {
-        supervisor::is_running(&self.files)
+        // This is only shown.
+        supervisor::is_running(&self.files).unwrap_or(false)
     }
 
     pub fn name(&self) -> &str {

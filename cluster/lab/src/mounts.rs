@@ -6,11 +6,11 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use host::identity::entries;
 use kubelet_runtime::syscall::mount;
 use namespaces::isolation::{LAB_BIN as BIN, PULL_NETWORK};
 use nix::mount::MsFlags;
 use nix::sched::{CloneFlags, unshare};
+use util::fs::{create_dir_all, is_dir, list};
 
 use crate::cgroups::Hierarchy;
 
@@ -51,7 +51,7 @@ impl Bind {
     }
 
     fn attach(self) -> Result<()> {
-        let attached = fs::create_dir_all(&self.target)
+        let attached = create_dir_all(&self.target)
             .and_then(|()| Ok(mount::attach_tree(&self.tree, &self.target.canonicalize()?)?));
         attached.with_context(|| format!("mount {}", self.target.display()))
     }
@@ -71,15 +71,17 @@ impl Tree {
 
         let own = self.own_folders()?;
         let mut last = vec![Bind::new(&self.data_dir, &self.data_dir)?, Bind::new(folder, PROGRAM_FOLDER)?];
-        for path in SHARED.iter().map(Path::new).filter(|path| path.is_dir()) {
-            last.push(Bind::new(path, path)?);
+        for path in SHARED.iter().map(Path::new) {
+            if is_dir(path)? {
+                last.push(Bind::new(path, path)?);
+            }
         }
         for hierarchy in self.cgroups.iter().filter(|hierarchy| hierarchy.mount_point.starts_with(CGROUPS)) {
             last.push(Bind::new(&hierarchy.directory, &hierarchy.mount_point)?);
         }
 
         for path in self.hidden.iter().map(PathBuf::as_path).chain(["/run", "/dev/shm"].map(Path::new)) {
-            if path.is_dir() && path.parent().is_some() {
+            if is_dir(path)? && path.parent().is_some() {
                 replace(path, "tmpfs", if path == Path::new("/dev/shm") { "mode=1777" } else { "mode=755" })?;
             }
         }
@@ -91,7 +93,7 @@ impl Tree {
             bind.attach()?;
         }
         last.into_iter().try_for_each(Bind::attach)?;
-        let linked = fs::create_dir_all(BIN)
+        let linked = create_dir_all(BIN)
             .and_then(|()| symlink(Path::new(PROGRAM_FOLDER).join(file), Path::new(BIN).join("cox")));
         linked.with_context(|| format!("create {BIN}/cox"))?;
         if self.has_pull_network {
@@ -104,22 +106,23 @@ impl Tree {
     }
 
     fn own_folders(&self) -> Result<Vec<Bind>> {
-        let is_overlaid =
-            |name: &str| name.starts_with("etc/") || (name.starts_with("opt/") && Path::new("/opt").is_dir());
-        let used = OWN.iter().filter(|name| is_overlaid(name) || Path::new("/").join(name).is_dir());
-        used.map(|name| {
-            let source = self.node_dir.join(name);
-            fs::create_dir_all(&source).with_context(|| format!("create {}", source.display()))?;
-            Bind::new(&source, Path::new("/").join(name))
-        })
-        .collect()
+        let (has_opt, mut binds) = (is_dir("/opt")?, Vec::new());
+        for name in OWN {
+            let (source, target) = (self.node_dir.join(name), Path::new("/").join(name));
+            let is_overlaid = name.starts_with("etc/") || (name.starts_with("opt/") && has_opt);
+            if is_overlaid || is_dir(&target)? {
+                create_dir_all(&source).with_context(|| format!("create {}", source.display()))?;
+                binds.push(Bind::new(&source, target)?);
+            }
+        }
+        Ok(binds)
     }
 
     fn overlay_etc(&self) -> Result<()> {
         let [upper, work] = ["upper", "work"].map(|name| format!("{ETC_LAYER}/{name}"));
         // In the upper layer, these replace the host's entries even if those are links.
         for folder in [&format!("{upper}/cox"), &format!("{upper}/cni"), &work] {
-            fs::create_dir_all(folder).with_context(|| format!("create {folder}"))?;
+            create_dir_all(folder).with_context(|| format!("create {folder}"))?;
         }
         for (name, text) in &self.etc {
             fs::write(format!("{upper}/{name}"), text).with_context(|| format!("write the node's /etc/{name}"))?;
@@ -131,14 +134,14 @@ impl Tree {
 /// Gives the node a mount point for its /opt/cni if the host has none. The folders in /opt stay the host's.
 fn overlay_opt() -> Result<()> {
     let opt = Path::new("/opt");
-    if !opt.is_dir() || opt.join("cni").is_dir() {
+    if !is_dir(opt)? || is_dir(opt.join("cni"))? {
         return Ok(());
     }
-    let folders = entries(opt).filter(|path| path.is_dir() && !path.is_symlink());
+    let folders = list(opt)?.into_iter().filter(|entry| entry.kind.is_dir()).map(|entry| entry.path);
     let folders: Vec<Bind> = folders.map(|path| Bind::new(&path, &path)).collect::<Result<_>>()?;
     let [upper, work] = ["upper", "work"].map(|name| format!("{OPT_LAYER}/{name}"));
     for folder in [&format!("{upper}/cni"), &work] {
-        fs::create_dir_all(folder).with_context(|| format!("create {folder}"))?;
+        create_dir_all(folder).with_context(|| format!("create {folder}"))?;
     }
     mount_new(opt, "overlay", &format!("lowerdir=/opt,upperdir={upper},workdir={work}"))?;
     folders.into_iter().try_for_each(Bind::attach)
@@ -147,7 +150,8 @@ fn overlay_opt() -> Result<()> {
 /// Mounts a sysfs that shows the node's links, with an empty folder for its cgroups.
 fn replace_sys() -> Result<()> {
     // With cgroup v1, such as `cpu` for `cpu,cpuacct`.
-    let links: Vec<_> = entries(Path::new(CGROUPS)).filter_map(|path| Some((path.read_link().ok()?, path))).collect();
+    let links = list(CGROUPS)?.into_iter().filter(|entry| entry.kind.is_symlink());
+    let links = links.map(|entry| Ok((entry.path.read_link()?, entry.path))).collect::<Result<Vec<_>>>()?;
     replace(Path::new("/sys"), "sysfs", "")?;
     mount_new(Path::new(CGROUPS), "tmpfs", "mode=755")?;
     links.iter().try_for_each(|(to, path)| symlink(to, path).with_context(|| format!("create {}", path.display())))

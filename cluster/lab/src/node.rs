@@ -88,18 +88,18 @@ impl<'a> Node<'a> {
         self.dir().join("var/lib")
     }
 
-    fn init(&self) -> Option<Process> {
+    pub(crate) fn init(&self) -> Result<Option<Process>> {
         files::running(&self.dir().join("init.json"))
     }
 
-    /// Whether the machine is switched on.
+    /// Whether the machine is known to be switched on.
     pub fn is_running(&self) -> bool {
-        self.init().is_some()
+        matches!(self.init(), Ok(Some(_)))
     }
 
-    /// Whether its `cox` process runs. The Node may still not be Ready.
+    /// Whether its `cox` process is known to run. The Node may still not be Ready.
     pub fn runs_cox(&self) -> bool {
-        self.is_running() && Layout::at(&self.data_dir()).is_ok_and(|layout| layout.is_taken())
+        self.is_running() && Layout::at(&self.data_dir()).is_ok_and(|layout| matches!(layout.is_taken(), Ok(true)))
     }
 
     fn group(&self) -> Result<Group> {
@@ -143,8 +143,10 @@ impl<'a> Node<'a> {
     }
 
     fn tree(&self, group: &Group) -> Result<Tree> {
-        let read = |path: &Path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-        let (mut hosts, mut resolver) = (read("/etc/hosts".as_ref()), read("/etc/resolv.conf".as_ref()));
+        let read = |path: &Path| {
+            util::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
+        };
+        let (mut hosts, mut resolver) = (read("/etc/hosts".as_ref())?, read("/etc/resolv.conf".as_ref())?);
         // An isolated node resolves names only for pulls, in the host's network namespace.
         if self.record.network == Network::Connected {
             let nodes = Self::all(self.files, self.record);
@@ -160,7 +162,7 @@ impl<'a> Node<'a> {
             hidden: configured.into_iter().chain([self.files.data_dir.clone()]).collect(),
             etc: vec![
                 ("hostname", format!("{}\n", self.host_name())),
-                ("machine-id", read(&self.dir().join("machine-id"))),
+                ("machine-id", read(&self.dir().join("machine-id"))?),
                 ("hosts", hosts),
                 ("resolv.conf", resolver),
             ],
@@ -172,7 +174,7 @@ impl<'a> Node<'a> {
     /// Cuts the power: all its processes are killed at once. Its files stay.
     pub fn stop(&self) -> Result<()> {
         let _lock = self.files.lock()?;
-        let init = self.init();
+        let init = self.init()?;
         if let Some(init) = &init {
             // Otherwise the kernel would close the node's connections, which a machine without power cannot do.
             router::unplug(self.files, self.address())?;
@@ -186,7 +188,7 @@ impl<'a> Node<'a> {
 
     fn enter(&self, program: &OsStr, directory: &Path, variables: Vec<(OsString, OsString)>) -> Result<Command> {
         let (name, lab) = (self.name(), &self.files.name);
-        let init = self.init();
+        let init = self.init()?;
         let init = init.with_context(|| format!("{name} is stopped\nhint: run `cox lab start {name} --name {lab}`"))?;
         let directory = format!("--wd=/proc/{}/root{}", init.pid(), directory.display());
         let entry = init.entry(&["--net", "--mount", "--uts", "--ipc", "--cgroup", "--pid", &directory]);
@@ -221,7 +223,9 @@ impl<'a> Node<'a> {
 
     /// Whether the running node has a directory with this absolute path.
     pub fn has_directory(&self, path: &Path) -> bool {
-        self.init().is_some_and(|init| Path::new(&format!("/proc/{}/root{}", init.pid(), path.display())).is_dir())
+        // After an error, a command runs in `/` or is refused.
+        let Ok(Some(init)) = self.init() else { return false };
+        util::fs::is_dir(format!("/proc/{}/root{}", init.pid(), path.display())).unwrap_or(false)
     }
 
     /// A user's command in the node. It keeps the terminal, and the variables that select no other cluster.

@@ -30,12 +30,12 @@ fn process_file(files: &Files) -> PathBuf {
     files.dir.join("router.json")
 }
 
-pub fn is_running(files: &Files) -> bool {
-    files::running(&process_file(files)).is_some()
+pub fn is_running(files: &Files) -> Result<bool> {
+    Ok(files::running(&process_file(files))?.is_some())
 }
 
 pub fn namespace(files: &Files) -> Result<Namespace> {
-    Namespace::of(files::running(&process_file(files)).context("the lab's router is not running")?.pid())
+    Namespace::of(files::running(&process_file(files))?.context("the lab's router is not running")?.pid())
 }
 
 fn interface(name: &str, address: Ipv4Addr, prefix: u8) -> Interface {
@@ -148,5 +148,5 @@ pub fn plug(files: &Files, record: &Record, machine: &Process, address: Ipv4Addr
 
 /// Disconnects a machine from the switch, if the router runs.
 pub fn unplug(files: &Files, address: Ipv4Addr) -> Result<()> {
-    if is_running(files) { namespace(files)?.enter(|| docker_network::namespace::unplug(address)) } else { Ok(()) }
+    if is_running(files)? { namespace(files)?.enter(|| docker_network::namespace::unplug(address)) } else { Ok(()) }
 }

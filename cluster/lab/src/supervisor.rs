@@ -32,8 +32,8 @@ fn process_file(files: &Files) -> PathBuf {
     files.dir.join("supervisor.json")
 }
 
-pub fn is_running(files: &Files) -> bool {
-    files::running(&process_file(files)).is_some()
+pub fn is_running(files: &Files) -> Result<bool> {
+    Ok(files::running(&process_file(files))?.is_some())
 }
 
 impl Supervisor {
