@@ -130,7 +130,7 @@ async fn report_dependents(conf_dir: PathBuf, problems: Problems, stop: Cancella
 /// Waits for the plugin. If it uses a bridge, packets between the Pods there must pass the node's rules.
 async fn prepare_bridge(conf_dir: PathBuf, problems: Problems, stop: CancellationToken) -> Result<()> {
     let plugin = loop {
-        if let Some(plugin) = cni::main_plugin(&conf_dir) {
+        if let Some(plugin) = cni::main_plugin(&conf_dir)? {
             break plugin;
         }
         if stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_none() {

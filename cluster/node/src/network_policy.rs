@@ -67,16 +67,11 @@ fn pod_network(layout: &Layout, machine: &Machine) -> Arc<dyn Fn() -> PodNetwork
     let last = Mutex::new(None);
     Arc::new(move || {
         let mut last = last.lock();
-        let mut main = cni::main_plugin(&directory);
-        if main.is_none() && last.is_none() {
-            // A failed read gives no plugin either, and must not lift the rules of an earlier process.
-            match cni::has_configuration(&directory, &root) {
-                Ok(_) => main = cni::main_plugin(&directory),
-                Err(error) => return PodNetwork::Unknown(error.to_string()),
-            }
-        }
-        if let Some(main) = main {
-            *last = Some(of_plugin(main, plugin.is_cluster_wide));
+        match cni::main_plugin(&directory) {
+            Ok(Some(main)) => *last = Some(of_plugin(main, plugin.is_cluster_wide)),
+            // The rules of an earlier process must stay.
+            Err(error) if last.is_none() => return PodNetwork::Unknown(error.to_string()),
+            Ok(None) | Err(_) => {}
         }
         last.clone().unwrap_or(if plugin.is_awaited() { PodNetwork::Delegated } else { PodNetwork::External })
     })
