@@ -30,7 +30,7 @@ fn archive_and_search(input: &[u8]) {
     };
     let Ok(pod) = serde_json::from_str(r#"{"namespace": "n", "name": "p", "uid": "u"}"#) else { panic!("invalid Pod") };
     let (pod_dir, file) = (dir.path().join("n_p_u"), dir.path().join("n_p_u/main/0.log"));
-    assert!(fs::create_dir_all(pod_dir.join("main")).and_then(|()| fs::write(&file, log)).is_ok());
+    assert!(util::fs::create_dir_all(pod_dir.join("main")).and_then(|()| fs::write(&file, log)).is_ok());
     let logs = Logs::open(&dir.path().join("history"), Limits { retention: Duration::MAX, max_bytes: 1 << 20 });
     logs.observe(&pod, pod_dir);
     logs.keep(&file);

@@ -55,8 +55,10 @@ fn valid_list() -> Vec<u8> {
     let (user, group) = (nix::unistd::geteuid().as_raw().into(), nix::unistd::getegid().as_raw().into());
     let entry = |(depth, name, kind, target): (u64, &str, u64, &str)| {
         let head = [numbers(&[depth]), sized(name.as_bytes()), numbers(&[kind, DATA]), sized(target.as_bytes())];
-        // The mode, the owner, two times of 128 bits, and one extended attribute.
-        [head.concat(), numbers(&[0o750, user, group, 0, 1, 0, 2, 1]), sized(b"user.a"), sized(b"b")].concat()
+        let extended =
+            if name == "a" { [numbers(&[1]), sized(b"user.a"), sized(b"b")].concat() } else { numbers(&[0]) };
+        // The mode, the owner, and two times of 128 bits.
+        [head.concat(), numbers(&[0o750, user, group, 0, 1, 0, 2]), extended].concat()
     };
     let entries = [
         (0, VOLUME, 0, ""),
