@@ -1,6 +1,6 @@
 //! The folders `manifests/` and `images/` of the data directory, on real clusters.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::fs;
 use std::path::Path;

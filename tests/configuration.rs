@@ -1,6 +1,6 @@
 //! Configuration files, variables, remembered settings, join tokens and `cox install`, on machines with a private /etc.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};

@@ -1,6 +1,6 @@
 //! `cox demo`, run from a copy of the binary outside the checkout, in network namespaces with no registry.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};

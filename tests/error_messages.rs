@@ -1,7 +1,7 @@
 //! Events, conditions and the log show the API server's message, without Rust's Debug output. No command prints the
 //! control characters of an object or the values of a Secret.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use serde_json::Value;
 use testkit::cluster::Cluster;

@@ -1,6 +1,6 @@
 //! Tests of what a node does for its Pods besides running them: figures, ports, volumes, static Pods, logs, probes.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods)]
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::{Child, Command, Stdio};

@@ -1,6 +1,6 @@
 //! Backups and restores of real clusters: disaster recovery, kills at every step, the schedule, and S3.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)]
 
 mod disaster;
 mod images;

@@ -1,6 +1,6 @@
 //! Secure delivery on real clusters: Apps, signed images, scans, load tests and failure drills.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)]
 
 mod apps_compose;
 mod apps_compose_cases;

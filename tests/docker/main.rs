@@ -1,6 +1,6 @@
 //! Builds, image commands and the Docker Engine API, with the real Docker CLI and Compose.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods)]
 
 mod build;
 mod build_context;

@@ -1,7 +1,7 @@
 //! A machine is itself: no other machine gets its node name, and it stays the same node when its host name, address,
 //! clock or data directory changes.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)]
 
 mod changes;
 mod deleted;

@@ -1,5 +1,7 @@
 //! kubectl and `cox` against an API server alone. No controller changes an object between the two, and no node starts.
 
+#![allow(clippy::disallowed_methods)]
+
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,7 @@
 //! What `cox` does before it contacts a cluster: plugins, the name `kubectl`, suggestions and kubeconfig lookup.
 
+#![allow(clippy::disallowed_methods)]
+
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,6 +1,6 @@
 //! Monitoring on real clusters: Prometheus, history, alerts, and the evidence that nodes give.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)]
 
 mod alerts;
 mod changes;

@@ -1,6 +1,6 @@
 //! End-to-end tests of cloud networks, address ranges, ports, DNS, CNI plugins, certificate names and external etcd.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)]
 
 mod api_address;
 mod chained_plugins;

@@ -1,6 +1,6 @@
 //! What must hold on a node, whatever is killed, hangs, runs short or means harm; and on whichever runtime and network.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods)]
 
 mod bootstrap;
 mod clean_up;

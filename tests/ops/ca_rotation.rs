@@ -263,7 +263,7 @@ fn a_server_that_cannot_write_its_new_certificates_keeps_running() {
     cox(&machines, 1, "up --detach");
     let layout = datadir::layout::Layout::at(&machines.machine(1).data()).unwrap();
     // A directory in the temporary file's place stands in for a disk that fills up after the CAs were replaced.
-    let obstacle = layout.pki().join(format!("apiserver.key.{}.tmp", layout.running().unwrap()));
+    let obstacle = layout.pki().join(format!("apiserver.key.{}.tmp", layout.running().unwrap().unwrap()));
     fs::create_dir(&obstacle).unwrap();
     let mut child = command(&machines, 1, ROTATE).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);

@@ -1,6 +1,6 @@
 //! The image store, and pulls and pushes with mock registries: request counts, retries, credentials, mirrors and TLS.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods)]
 
 mod containerd;
 mod layers;

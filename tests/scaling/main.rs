@@ -1,6 +1,6 @@
 //! Deployments that stay up through drains and power cuts, and that scale with their traffic, down to zero.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod autoscaling;
 mod cycles;

@@ -1,6 +1,6 @@
 //! End-to-end tests of `cox cluster`, on blank hosts with real sshd and sudo.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod changes;
 mod checks;

@@ -1,6 +1,6 @@
 //! Storage and devices on real clusters: CSI, local volumes and device plugins.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)]
 
 mod attach;
 mod csi;

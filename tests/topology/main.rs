@@ -1,6 +1,6 @@
 //! Tests on three servers and an agent: every feature that crosses machines, and every election.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)]
 
 mod advice;
 mod elections;

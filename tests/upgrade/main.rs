@@ -3,7 +3,7 @@
 //! `cargo xtask upgrade record` made the archives beside this file. Never record them again with a later version: add
 //! archives for it instead. Their keys belong to no real cluster.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod access;
 mod apps;

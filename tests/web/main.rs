@@ -1,6 +1,6 @@
 //! Public sites on real clusters: certificates, proxies, logins and the Gateway API.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)]
 
 mod certificates;
 mod gateway;

@@ -1,6 +1,6 @@
 //! The workload controllers on real clusters, driven with kubectl.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods)]
 
 mod autoscaler;
 mod controllers;

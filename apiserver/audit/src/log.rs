@@ -120,7 +120,7 @@ impl LogFile {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
     use std::io::Read as _;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! Takes the directories of servers and agents through rotations.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use apiserver_auth::pki::{Authority, LIFETIME, Pki};
 use jiff::Timestamp;

@@ -116,7 +116,7 @@ pub fn keep_newer_cas(layout: &Layout, files: &mut Files) -> Result<Option<&'sta
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
     use std::fs;
 
     use apiserver_auth::pki::Pki;

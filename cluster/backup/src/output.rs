@@ -242,7 +242,7 @@ fn remove_abandoned(partial: &Path) {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
     use super::*;
 
     fn create(path: PathBuf) -> Output {

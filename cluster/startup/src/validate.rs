@@ -76,7 +76,7 @@ fn check_network(flags: &NetworkArgs, joins: bool, layout: &Layout) -> Result<()
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
     use super::*;
 
     /// The error, or an empty text.

@@ -1,7 +1,7 @@
 //! Tests of the StatefulSet, DaemonSet, Job, CronJob and volume controllers against an API server that refuses some
 //! writes, and the simulated cache of their property tests.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod cached;
 mod ended_pods;

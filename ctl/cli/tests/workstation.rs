@@ -1,6 +1,6 @@
 //! The client as a user without root and without a cluster runs it. tests/topology runs it against a cluster.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::fs;
 use std::path::{Path, PathBuf};

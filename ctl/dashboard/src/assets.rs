@@ -91,7 +91,7 @@ pub async fn serve(uri: Uri) -> Response {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
     use std::collections::BTreeSet;
     use std::path::Path;
 

@@ -114,7 +114,7 @@ pub(crate) fn compile(pattern: &str) -> Option<Regex> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
     use super::*;
 

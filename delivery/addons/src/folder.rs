@@ -228,7 +228,7 @@ async fn sleep_until_some(time: Option<Instant>) {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
     use std::io::Write as _;
     use std::os::unix::fs::symlink;

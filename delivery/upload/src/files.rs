@@ -191,7 +191,7 @@ pub(crate) async fn send(connection: &mut Connection, root: &Path, entries: &[En
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
     use super::*;
 
     #[tokio::test]

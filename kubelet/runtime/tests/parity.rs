@@ -1,6 +1,6 @@
 //! Images and containers behave as they do on containerd 2 with runc.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::disallowed_methods)]
 
 mod common;
 mod image_config;

@@ -168,6 +168,7 @@ fn mount_of(host: &Path, container: &str) -> Mount {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods)]
     use super::*;
 
     #[test]

@@ -164,7 +164,7 @@ fn top_mount(point: &Path) -> io::Result<Option<mount_table::Mount>> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
     use super::*;
 

@@ -1,5 +1,7 @@
 //! What tests of whole Pods run against: a runtime and an API in memory.
 
+#![allow(clippy::disallowed_methods)]
+
 mod adoption;
 pub mod api;
 mod claim_wait;

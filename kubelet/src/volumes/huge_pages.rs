@@ -54,7 +54,7 @@ pub(super) fn set_up(path: &Path, page_size: i64, group: Option<u32>) -> Result<
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
     use std::os::unix::fs::MetadataExt as _;
 

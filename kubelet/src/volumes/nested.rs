@@ -49,7 +49,7 @@ fn create(volume: &Path, rest: &Path, is_file: bool) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
     use super::super::atomic_writer::{Content, Files, write};
     use super::*;

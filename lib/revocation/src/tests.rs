@@ -1,6 +1,6 @@
 //! Tests of the list's rules, and of the gate on socket pairs.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::io::Write as _;
 use std::os::fd::AsRawFd as _;

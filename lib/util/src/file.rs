@@ -156,7 +156,7 @@ fn open(path: PathBuf, options: &OpenOptions) -> io::Result<NamedTempFile> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
     use std::fs;
     use std::os::unix::fs::MetadataExt as _;
 

@@ -1,6 +1,6 @@
 //! The routes over real recorders, with a mock cluster and mock rights.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

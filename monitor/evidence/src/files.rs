@@ -201,7 +201,7 @@ fn search(top: &OwnedFd, path: &Path, since: SystemTime, is_for_data: bool) -> O
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
     use super::*;
 
     const TABLE: &str = "1 0 0:1 / / rw - overlay overlay rw\n\

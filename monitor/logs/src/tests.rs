@@ -1,5 +1,5 @@
 //! Tests from log files on disk, through nodes, to the server's response.
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::fmt::Write as _;
 use std::fs;

@@ -1,5 +1,5 @@
 //! Round trips, GNU tar as a second reader, and hostile archives.
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::fs;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};

@@ -1,6 +1,6 @@
 //! Copies of directories whose "Pods" are the test itself.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::fs::{self, File};
 use std::io::Read;

@@ -1,6 +1,6 @@
 //! Backups of directories, read again by this crate and by restic.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

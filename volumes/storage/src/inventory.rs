@@ -69,7 +69,7 @@ mod tests {
         }
         fs::create_dir(dir.path().join("pvc-empty")).unwrap();
         fs::write(dir.path().join(".transfers/pvc-b.id"), "mark").unwrap();
-        let mut paths = read(dir.path()).paths;
+        let mut paths = read(dir.path()).unwrap().paths;
         paths.sort();
         assert_eq!(paths, listed);
         assert!(listed.iter().all(|path| size(dir.path(), path).is_ok()));

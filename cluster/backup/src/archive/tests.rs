@@ -1,5 +1,5 @@
 //! Round trips, damage and hostile archives.
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::fs::{self, File};
 use std::io;

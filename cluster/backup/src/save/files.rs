@@ -72,7 +72,7 @@ impl Collector {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
     use std::os::unix::fs::symlink;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! Packages that are built with tar and dpkg-deb, and the copy step of `host.sh` in a temporary directory.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::fs;
 use std::process::Command;

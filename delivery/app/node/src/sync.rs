@@ -277,7 +277,7 @@ fn write(root: &File, writable: &Writable, path: &Path, content: &Content, owner
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
     use serde_json::{Value, json};
 

@@ -182,7 +182,7 @@ pub fn fixture(files: &[(&str, &str)]) -> (tempfile::TempDir, Tree) {
     let directory = tempfile::tempdir().unwrap();
     for (path, content) in files {
         let path = directory.path().join(path);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        util::fs::create_dir_all(path.parent().unwrap()).unwrap();
         match content.strip_prefix("-> ") {
             Some(target) => std::os::unix::fs::symlink(target, path).unwrap(),
             None => fs::write(path, content).unwrap(),

@@ -1,5 +1,5 @@
 //! Who gets /var/log, and what is left of it. Each test has a directory in its place, in its own mount namespace.
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::os::unix::fs::symlink;
 

@@ -73,7 +73,7 @@ impl Scan {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
     use super::*;
 
     const MIB: u64 = 1 << 20;

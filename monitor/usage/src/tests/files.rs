@@ -1,5 +1,7 @@
 //! Tiers, restarts, clocks and damaged files.
 
+#![allow(clippy::disallowed_methods)]
+
 use std::fs;
 
 use super::*;

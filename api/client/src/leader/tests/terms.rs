@@ -1,5 +1,7 @@
 //! A leader's tasks and writes end with its term: after a pause, a partition, a takeover or a drop.
 
+#![allow(clippy::disallowed_methods)]
+
 use tokio::task::JoinHandle;
 use tokio::time::{advance, sleep};
 

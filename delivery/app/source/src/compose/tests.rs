@@ -1,6 +1,6 @@
 //! Which source a checkout has, and projects that the real Compose reads.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 

@@ -158,7 +158,7 @@ mod tests {
         let (conf_dir, bin_dir) = (host.path().join("etc/cni/net.d"), host.path().join("opt/cni/bin"));
         let (file, root) = (conf_dir.join(FILE_NAME), root.path());
         write(&conf_dir, &bin_dir, root).unwrap();
-        assert_eq!(plugins_in(&file), [PLUGIN_TYPE]);
+        assert_eq!(plugins_in(&file).unwrap(), [PLUGIN_TYPE]);
         withdraw_if_unused(&conf_dir, root).unwrap();
         assert!(!file.exists() && !bin_dir.join(PLUGIN_TYPE).exists());
 
@@ -166,7 +166,7 @@ mod tests {
         fs::write(&file, chained.to_string()).unwrap();
         withdraw_if_unused(&conf_dir, root).unwrap();
         write(&conf_dir, &bin_dir, root).unwrap();
-        assert_eq!(plugins_in(&file), [PLUGIN_TYPE, "istio-cni"]);
+        assert_eq!(plugins_in(&file).unwrap(), [PLUGIN_TYPE, "istio-cni"]);
 
         remove(root).unwrap();
         assert_eq!(fs::read_dir(host.path()).unwrap().count(), 0);
