@@ -181,8 +181,9 @@ impl Content {
     /// Adapts to the file's size and extents. Returns `None` if that would take more than `memory`.
     pub fn resize(&mut self, data: &Data, hasher: &Hasher, memory: usize) -> Option<Change> {
         let (size, segment) = (data.size, hasher.segment());
-        self.segments.split_off(&size);
-        let mut room = memory / (SEGMENT_BLOCKS as usize * size_of::<u128>());
+        // A mirror's list may name any offsets, and each segment grows to its full length below.
+        self.segments.retain(|start, _| *start < size && start.is_multiple_of(segment));
+        let mut room = (memory / (SEGMENT_BLOCKS as usize * size_of::<u128>())).checked_sub(self.segments.len())?;
         for extent in data.extents.iter().filter(|extent| extent.length > 0) {
             for index in extent.offset / segment..(extent.offset + extent.length).div_ceil(segment) {
                 if let std::collections::btree_map::Entry::Vacant(vacant) = self.segments.entry(index * segment) {

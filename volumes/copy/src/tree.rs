@@ -48,6 +48,8 @@ impl Index {
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         let mut input = Decoder(bytes);
         let (last_file, volumes) = (input.number()?, str::from_utf8(input.bytes()?)?);
+        // A feed counts on from this number.
+        ensure!(last_file <= u64::MAX / 2, "the number of the last file is too large");
         let mut index =
             Self { volumes: volumes.split(',').map(str::to_owned).collect(), chunks: Vec::new(), last_file };
         while !input.is_empty() {

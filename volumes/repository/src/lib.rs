@@ -138,11 +138,8 @@ impl Repository {
     }
 
     fn snapshot_file(&self, id: SnapshotId) -> Result<Option<SnapshotFile>> {
-        match self.rustic.get_file(&id) {
-            Ok(file) => Ok(Some(file)),
-            Err(_) if self.backend.read(FileType::Snapshot, &id, None)?.is_none() => Ok(None),
-            Err(error) => Err(explain(error).context(format!("read snapshot {id}"))),
-        }
+        let sealed = self.backend.read(FileType::Snapshot, &id, None)?;
+        sealed.map(|it| self.cipher.decrypt_json(&it).with_context(|| format!("snapshot {id} is damaged"))).transpose()
     }
 
     /// Removes snapshots. Their data stays until the next [`Self::prune`], so a running restore is not disturbed.

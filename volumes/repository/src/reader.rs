@@ -21,6 +21,8 @@ const WINDOW_BYTES: u64 = 8 << 20;
 const WINDOW_BLOBS: usize = 4096;
 /// Blobs of one pack that are at most this far apart share a request.
 const MAX_GAP: u64 = 256 << 10;
+/// restic's largest chunk. Ours are smaller.
+const MAX_DATA_BYTES: u64 = 8 << 20;
 /// What encryption adds to a blob.
 const OVERHEAD: u32 = 32;
 const REPAIR: &str = "hint: `restic check --read-data` shows what is damaged; an older backup may be intact";
@@ -124,6 +126,7 @@ impl Reader {
             }
             let located = self.locate(BlobType::Data, **id)?;
             let (offset, length) = (data.size, located.plain_bytes());
+            ensure!(length <= MAX_DATA_BYTES, "blob {} is larger than {MAX_DATA_BYTES} bytes\n{REPAIR}", **id);
             match data.extents.last_mut().filter(|last| last.offset + last.length == offset) {
                 Some(last) => last.length += length,
                 None => data.extents.push(Extent { offset, length }),

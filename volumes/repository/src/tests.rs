@@ -15,8 +15,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use jiff::{SignedDuration, Timestamp};
+use rustic_core::FileType;
 use volume_archive::{Attributes, Data, Entry, ExtendedAttribute, Extent, Kind, Sink, Unpacker, pack};
 
+use crate::index::IndexFile;
 use crate::lock::{Holder, Mode};
 use crate::{Description, Directory, Pruned, Reader, Repository, Snapshot, Wait, Writer};
 
@@ -255,6 +257,40 @@ fn damage_is_reported_and_a_lost_pack_is_stored_again() {
     assert_eq!(message(Repository::open(store("nowhere"), PASSWORD.as_bytes())), "there is no repository");
     fs::remove_file(fixture.path("repository/config")).unwrap();
     assert!(message(fixture.open()).contains("`config` is missing"));
+}
+
+#[test]
+fn an_index_cannot_claim_a_huge_data_blob() {
+    let fixture = Fixture::new();
+    fs::write(fixture.path("pvc-1/file"), "text ".repeat(1000)).unwrap();
+    let (snapshot, _) = fixture.save();
+    let Repository { backend, cipher, .. } = fixture.open().unwrap();
+    for id in backend.ids(FileType::Index).unwrap().keys() {
+        let mut index: IndexFile = cipher.decrypt_json(&backend.require(FileType::Index, id, None).unwrap()).unwrap();
+        let blobs = index.packs.iter_mut().flatten().flat_map(|pack| &mut pack.blobs);
+        for blob in blobs.filter(|blob| blob.kind == rustic_core::repofile::BlobType::Data) {
+            blob.uncompressed_length = std::num::NonZeroU32::new(1 << 30);
+        }
+        backend.add(FileType::Index, cipher.encrypt_json(&index, false).unwrap().into()).unwrap();
+        backend.delete(FileType::Index, id).unwrap();
+    }
+    assert!(message(fixture.restore(&snapshot)).contains("is larger than"));
+}
+
+#[test]
+fn a_snapshot_is_decompressed_only_up_to_a_limit() {
+    let fixture = Fixture::new();
+    let (snapshot, _) = fixture.save();
+    let repository = fixture.open().unwrap();
+    let file = crate::snapshot::file(snapshot.tree, snapshot.time, &snapshot.description).unwrap();
+    let frame = |bytes: &[u8]| zstd::bulk::compress(bytes, 0).unwrap();
+    let (spaces, json) = (frame(&vec![b' '; 1 << 20]), frame(&serde_json::to_vec(&file).unwrap()));
+    for (mebibytes, is_read) in [(1, true), (257, false)] {
+        let (plain, mut sealed) = ([vec![2], spaces.repeat(mebibytes), json.clone()].concat(), Vec::new());
+        repository.cipher.encrypt(&plain, &mut sealed).unwrap();
+        repository.backend.add(FileType::Snapshot, sealed.into()).unwrap();
+        assert_eq!(repository.snapshots().is_ok(), is_read);
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ mod tests;
 
 use std::collections::HashSet;
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufReader, BufWriter, Read, Seek as _, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -79,14 +79,16 @@ pub struct Mirror {
     files: Files,
     head: Option<Head>,
     log: Option<BufWriter<File>>,
+    /// A size that the file system is known to allow for a file.
+    allowed_size: u64,
 }
 
 impl Mirror {
     /// Creates the mirror in `dir`, or completes or undoes its interrupted update.
     pub fn open(dir: &Path) -> Result<Self> {
-        let files = dir.join("files");
+        let (files, head) = (dir.join("files"), Head::read(dir)?);
         let mut mirror =
-            Self { dir: dir.to_owned(), files: Files::new(files.clone()), head: Head::read(dir)?, log: None };
+            Self { dir: dir.to_owned(), files: Files::new(files.clone()), head, log: None, allowed_size: 0 };
         let mut recover = || {
             if !util::fs::exists(&files)? {
                 util::fs::create_dir_all_with_mode(&files, 0o700)?;
@@ -177,7 +179,19 @@ impl Mirror {
             Some(log) => log,
             None => BufWriter::with_capacity(BUFFER, File::create(self.dir.join("log"))?),
         };
-        Ok(change.write(self.log.insert(log))?)
+        let log = self.log.insert(log);
+        let size = match change {
+            Record::Resize { size, .. } => size,
+            Record::Write { offset, bytes, .. } => offset.saturating_add(bytes.len() as u64),
+            _ => 0,
+        };
+        // A committed log must be applicable. A seek beyond the file system's largest file fails, and writes nothing.
+        if size > self.allowed_size {
+            log.get_mut().seek(SeekFrom::Start(size)).with_context(|| format!("make a file of {size} bytes"))?;
+            log.get_mut().seek(SeekFrom::End(0))?;
+            self.allowed_size = size;
+        }
+        Ok(change.write(log)?)
     }
 
     fn sync(&mut self) -> Result<()> {

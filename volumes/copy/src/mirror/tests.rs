@@ -188,3 +188,44 @@ fn a_list_cannot_lead_out_of_its_volume() {
         assert!(decode(&entries).is_err());
     }
 }
+
+#[test]
+fn a_change_beyond_the_largest_file_is_not_logged() {
+    let (disk, sent) = (disk(), Stream::default());
+    let (dir, mut stream) = (disk.0.path().join("mirror"), sent.clone());
+    let mut mirror = Mirror::open(&dir).unwrap();
+    start(&disk, &mirror, &mut stream).finish().unwrap();
+    apply(&mut mirror, &sent.take());
+    let index = mirror.head().unwrap().index.encode();
+    for change in [
+        Record::Resize { file: 1, size: 1 << 63 },
+        Record::Write { file: 1, offset: (1 << 63) - 1, bytes: b"x" },
+        Record::Write { file: 1, offset: u64::MAX, bytes: b"x" },
+    ] {
+        let mut update = Vec::new();
+        for record in [Record::Resize { file: 1, size: 1 }, change, Record::Commit { age: 0, index: &index }] {
+            record.write(&mut update).unwrap();
+        }
+        assert!(Mirror::open(&dir).unwrap().receive(&mut &update[..]).is_err());
+        assert!(promoted(&disk) == original(&disk));
+    }
+}
+
+#[test]
+fn an_index_leaves_numbers_for_new_files() {
+    assert!(Index::decode(&Index { last_file: u64::MAX, ..Index::default() }.encode()).is_err());
+}
+
+#[test]
+fn a_list_of_hashes_cannot_take_more_memory_than_is_allowed() {
+    let memory = |step: u64, allowed: usize| {
+        let mut list = Encoder::default();
+        list.number(1).number(0);
+        (0..100).for_each(|index| _ = list.number(index * step).number(0));
+        let mut content = Content::decode(&mut Decoder(&list.0)).unwrap();
+        let data = volume_archive::Data { size: 1 << 30, extents: Vec::new(), hides_holes: false };
+        content.resize(&data, &Hasher::new(0).unwrap(), allowed).map(|_| content.memory())
+    };
+    assert!(memory(1, 1 << 20).unwrap() < 8 << 10, "only the first segment is aligned");
+    assert_eq!(memory(1 << 20, 64 << 10), None);
+}
