@@ -347,7 +347,7 @@ async fn is_allowed(agent: &Agent, pod: &Pod, requested: &str, id: &str) -> bool
     if ask(Vec::new()).await || has_run(agent, pod, id).await {
         return true;
     }
-    let own = credentials(agent, pod, requested).await.into_iter().map(|(_, source)| source);
+    let own = credentials(agent, pod, requested).await.0.into_iter().map(|(_, source)| source);
     if ask(own.collect()).await {
         return true;
     }
@@ -397,8 +397,8 @@ async fn pull_with_secrets(agent: &Agent, pod: &Pod, requested: &str, image: &st
 }
 
 async fn pull_once(agent: &Agent, pod: &Pod, requested: &str, image: &str) -> Result<Image, Error> {
-    let own = credentials(agent, pod, image).await.into_iter();
-    let mut auths: Vec<Credentials> = own.map(|(auth, source)| (Some(auth), Some(source))).collect();
+    let (own, unread) = credentials(agent, pod, image).await;
+    let mut auths: Vec<Credentials> = own.into_iter().map(|(auth, source)| (Some(auth), Some(source))).collect();
     let provided = Box::pin(agent.images.plugins.credentials(agent, pod, image, Selection::All)).await;
     // An expired `docker login` on the node must not block public images.
     let try_anonymous = auths.is_empty() && provided.is_empty();
@@ -420,6 +420,10 @@ async fn pull_once(agent: &Agent, pod: &Pod, requested: &str, image: &str) -> Re
         ended.run_until_cancelled(outages.attempt(&image, queued, pull)).await
     });
     match pull.await {
+        // The unread Secret might have been accepted, so this refusal must not revoke the Pod's last image.
+        Ok(Some(Err(Error::Denied(error) | Error::NoSuchImage(error)))) if !unread.is_empty() => {
+            Err(Error::Pull(format!("{error} ({})", unread.join("; "))))
+        }
         Ok(Some(pulled)) => pulled.map_err(|error| match (node.problem, error) {
             (None, error) | (_, error @ (Error::Unreachable(_) | Error::NoSpace(_))) => error,
             (Some(problem), Error::Denied(error)) => Error::Denied(format!("{error} ({problem})")),
@@ -478,9 +482,10 @@ async fn pull_with_any(
     Err(first.unwrap_or_else(|| Error::Pull("no credentials".to_owned())))
 }
 
-/// The credentials of the Pod's pull Secrets for an image, the most specific first.
-async fn credentials(agent: &Agent, pod: &Pod, image: &str) -> Vec<(Auth, Source)> {
-    let mut found = Vec::new();
+/// The credentials of the Pod's pull Secrets for an image, the most specific first, and an error for each Secret that
+/// could not be read. Those do not prevent a pull, because a public image needs none of them.
+async fn credentials(agent: &Agent, pod: &Pod, image: &str) -> (Vec<(Auth, Source)>, Vec<String>) {
+    let (mut found, mut unread) = (Vec::new(), Vec::new());
     for reference in spec::spec(pod).image_pull_secrets.iter().flatten() {
         match agent.secrets.get(spec::namespace(pod), &reference.name, spec::uid(pod)).await {
             Ok(Some(secret)) => match entries(&secret, image) {
@@ -502,10 +507,13 @@ async fn credentials(agent: &Agent, pod: &Pod, image: &str) -> Vec<(Auth, Source
                 );
                 agent.recorder.pod(pod, Type::Warning, "FailedToRetrieveImagePullSecret", message);
             }
-            Err(error) => tracing::warn!(pod = %spec::format(pod), %error, "reading an image pull secret failed"),
+            Err(error) => {
+                tracing::warn!(pod = %spec::format(pod), %error, "reading an image pull secret failed");
+                unread.push(format!("cannot read image pull secret {}: {error}", reference.name));
+            }
         }
     }
-    keyring::select(found, image)
+    (keyring::select(found, image), unread)
 }
 
 fn source(secret: &Secret, auth: &Auth) -> Source {

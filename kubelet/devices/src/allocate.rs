@@ -42,6 +42,9 @@ impl Manager {
     }
 
     async fn try_prepare(self: &Arc<Self>, request: &Request<'_>) -> Result<ContainerEdits, String> {
+        if let Some(damage) = &self.damage {
+            return Err(damage.clone());
+        }
         let is_current = |held: &&Allocation| held.is_for(request) && held.boot_id == self.boot_id;
         let current = self.inner.lock().state.allocations.iter().find(is_current).cloned();
         let allocation = match current {

@@ -21,6 +21,8 @@ pub struct Manager {
     checkpoint: PathBuf,
     pub(crate) boot_id: String,
     started: Instant,
+    /// Set if the checkpoint does not parse. Any device may then be in use, so none is allocated.
+    pub(crate) damage: Option<String>,
     pub(crate) inner: Mutex<Inner>,
     /// What the checkpoint file holds. Locked while it is written.
     saved: Mutex<Vec<u8>>,
@@ -57,15 +59,16 @@ impl Inner {
 }
 
 impl Manager {
-    /// Reads the checkpoint, if there is one. A damaged one is reported by [`Self::changed`].
+    /// Reads the checkpoint, if there is one. A damaged one is kept, and reported by [`Self::changed`].
     ///
     /// # Errors
     /// The file cannot be read. Devices that are in use could otherwise be given to a second Pod.
     pub fn new(checkpoint: &Path, boot_id: &str) -> io::Result<Arc<Self>> {
-        let manager = Self {
+        let mut manager = Self {
             checkpoint: checkpoint.to_owned(),
             boot_id: boot_id.to_owned(),
             started: Instant::now(),
+            damage: None,
             inner: Mutex::default(),
             saved: Mutex::default(),
             changed: Notify::new(),
@@ -77,10 +80,14 @@ impl Manager {
                 manager.inner.lock().state = state;
             }
             None => {}
-            Some(Err(error)) => manager.warn(format!(
-                "cannot read {}: {error}; recreate the Pods that use devices on this node",
-                checkpoint.display()
-            )),
+            Some(Err(error)) => {
+                let damage = format!(
+                    "{} is damaged: {error}; delete this node's Pods that use devices, remove the file and restart cox",
+                    checkpoint.display()
+                );
+                manager.warn(damage.clone());
+                manager.damage = Some(damage);
+            }
         }
         Ok(Arc::new(manager))
     }
@@ -116,7 +123,7 @@ impl Manager {
         let write = move || -> io::Result<()> {
             let mut saved = manager.saved.lock();
             let bytes = manager.inner.lock().state.encode_to_vec();
-            if *saved != bytes {
+            if *saved != bytes && manager.damage.is_none() {
                 let temporary = Temporary::Reused(manager.checkpoint.with_extension("new"));
                 Replace::private(temporary, Durability::FileAndDirectory).write(&manager.checkpoint, &bytes)?;
                 *saved = bytes;

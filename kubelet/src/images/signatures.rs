@@ -68,7 +68,7 @@ pub(super) fn violations<'a>(
 
 /// Those that a pull would try, in its order.
 async fn all_credentials(agent: &Agent, pod: &Pod, image: String) -> Vec<Auth> {
-    let mut auths: Vec<Auth> = credentials(agent, pod, &image).await.into_iter().map(|(auth, _)| auth).collect();
+    let mut auths: Vec<Auth> = credentials(agent, pod, &image).await.0.into_iter().map(|(auth, _)| auth).collect();
     auths.extend(NodeCredentials::read(&agent.config.root_dir, &image).auths);
     let provided = agent.images.plugins.credentials(agent, pod, &image, Selection::All).await;
     auths.extend(provided.into_iter().map(|it| it.auth));

@@ -1,7 +1,6 @@
 //! Keeps a node cordoned when its drained Node is deleted and registers again, until the process restarts.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 use client::{Api, Backoff};
 use k8s_openapi::api::core::v1::Node;
@@ -14,16 +13,9 @@ use crate::agent::Agent;
 /// deleted Node had.
 const ANNOTATION: &str = "coxswain/cordoned-until-restart";
 
-/// Identifies this process within one boot. The start time survives `exec`, by which `cox` restarts itself unasked.
-static PROCESS: LazyLock<String> = LazyLock::new(|| {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // Field 22. The command's name, which is field 2, may contain spaces.
-    let start = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(19));
-    format!("{}-{}", std::process::id(), start.unwrap_or_default())
-});
-
+/// Identifies this process. The start time survives `exec`, by which `cox` restarts itself unasked.
 fn process(agent: &Agent) -> String {
-    format!("{}-{}", agent.machine.boot_id, *PROCESS)
+    format!("{}-{}-{}", agent.machine.boot_id, std::process::id(), agent.machine.process_start)
 }
 
 fn is_cordoned(node: &Node) -> bool {

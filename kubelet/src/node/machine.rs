@@ -20,6 +20,8 @@ pub struct Machine {
     pub machine_id: String,
     pub system_uuid: String,
     pub boot_id: String,
+    /// When this process started, in clock ticks since the boot.
+    pub process_start: String,
     pub kernel: String,
     pub os_image: String,
     /// Whether the kubelet runs in a user namespace, as in a rootless container.
@@ -37,6 +39,9 @@ impl Machine {
         // Another boot ID would mean that no container uses its devices and volumes any more.
         let boot_id = util::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.unwrap_or_default();
         let boot_id = boot_id.trim().to_owned();
+        let stat = util::fs::read_to_string("/proc/self/stat")?.unwrap_or_default();
+        // Field 22. The command's name, which is field 2, may contain spaces.
+        let process_start = stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(19));
         let uuid = trimmed("/sys/class/dmi/id/product_uuid");
         let storage = statvfs(root).map_err(io::Error::from)?;
         let machine = Self {
@@ -47,6 +52,7 @@ impl Machine {
             system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
             machine_id,
             boot_id,
+            process_start: process_start.unwrap_or_default().to_owned(),
             kernel: trimmed("/proc/sys/kernel/osrelease"),
             os_image: os_image(&fs::read_to_string("/etc/os-release").unwrap_or_default()),
             is_in_user_namespace: is_partial_id_map(&trimmed("/proc/self/uid_map")),

@@ -42,8 +42,8 @@ const CHECK_BATCH: usize = 8;
 const CHECK_PERIOD: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// A kubelet runs at least this long before it restarts for a worker that panicked. One Pod that always causes a panic
-/// must not keep the others from being managed.
-const LEAST_RUN: std::time::Duration = std::time::Duration::from_secs(300);
+/// must leave the others enough time for a liveness probe with default settings to fail.
+const LEAST_RUN: std::time::Duration = std::time::Duration::from_secs(60);
 const WORK: &str = "manage a Pod until the kubelet restarts";
 
 pub struct Manager {
@@ -120,6 +120,8 @@ impl Manager {
         let mut checks = tokio::time::interval(CHECK_PERIOD);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (restart_at, mut outcome) = (tokio::time::Instant::now() + LEAST_RUN, anyhow::Ok(()));
+        let failures = self.agent.config.failures.clone();
+        let _clear = task::defer(|| failures.clear(WORK));
         loop {
             tokio::select! {
                 () = cancel.cancelled() => break,
@@ -145,14 +147,13 @@ impl Manager {
                     Ok((uid, None)) => self.finished(&uid),
                     Ok((uid, Some(pod))) => self.keep_finished(&uid, pod),
                     Err(error) => {
-                        self.agent.config.failures.track(WORK, Err::<(), _>(&error));
+                        failures.track(WORK, Err::<(), _>(&error));
                         outcome = Err(anyhow::Error::new(error).context("a Pod worker ended unexpectedly"));
                     }
                 },
             }
         }
         while self.workers.join_next().await.is_some() {}
-        self.agent.config.failures.clear(WORK);
         outcome
     }
 

@@ -1,6 +1,5 @@
 //! Making a Pod's sandbox: its cgroup and directories, and then the sandbox itself.
 
-
 use k8s_openapi::api::core::v1::Pod;
 use kubelet_runtime::cri::{PodSandboxConfig, Resources, Unready};
 

@@ -90,6 +90,7 @@ async fn inspect(agent: &Agent, adoption: &mut Adoption, cancel: &CancellationTo
     listing::add_messages(agent, pod, observed, &BTreeSet::new()).await;
     // The Pod must not start before it is known whether it has run.
     let (work, mut backoff) = (format!("adopt Pod {}", spec::format(pod)), client::Backoff::default());
+    let _clear = task::defer(|| agent.config.failures.clear(&work));
     let removed = loop {
         match agent.config.failures.track(&work, run_once::removed_containers(&agent.config, pod, observed)) {
             Some(removed) => break removed,

@@ -53,4 +53,26 @@ mod tests {
         let want = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
         assert_eq!(probe("127.0.0.1", port, Duration::from_secs(5)).await, Outcome::Failure(want));
     }
+
+    #[tokio::test]
+    async fn a_lack_of_descriptors_is_not_the_containers_failure() {
+        use nix::sys::resource::{Resource, getrlimit, setrlimit};
+        const IS_CHILD: &str = "COX_TEST_WITHOUT_DESCRIPTORS";
+        // The limit applies to the whole process, so the test runs again in its own.
+        if std::env::var_os(IS_CHILD).is_none() {
+            let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+            child.arg("a_lack_of_descriptors_is_not_the_containers_failure").env(IS_CHILD, "1");
+            let output = child.output().unwrap();
+            assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+            return;
+        }
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (port, timeout) = (listener.local_addr().unwrap().port(), Duration::from_secs(5));
+        let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+        setrlimit(Resource::RLIMIT_NOFILE, 0, hard).unwrap();
+        let tcp = probe("127.0.0.1", port, timeout).await;
+        let grpc = crate::probe::grpc::probe("127.0.0.1", port, "", timeout).await;
+        setrlimit(Resource::RLIMIT_NOFILE, soft, hard).unwrap();
+        assert!(matches!((&tcp, &grpc), (Outcome::Error(_), Outcome::Error(_))), "{tcp:?} {grpc:?}");
+    }
 }

@@ -183,7 +183,13 @@ impl Catalog {
                 }
                 Event::Apply(object) => (object.metadata.name.clone().unwrap_or_default(), object.into_spec()),
                 Event::Delete(object) => (object.metadata.name.unwrap_or_default(), None),
-                Event::Unread(unread) => (unread.key.name, None),
+                Event::Unread(unread) if unread.deleted => (unread.key.name, None),
+                // It keeps its last spec, also across a relist.
+                Event::Unread(unread) => {
+                    let last = self.watched.lock().as_ref().and_then(|all| all.get(&unread.key.name).cloned());
+                    listed.extend(last.map(|spec| (unread.key.name, spec)));
+                    continue;
+                }
             };
             let old = self.watched.lock().as_mut().and_then(|all| match &spec {
                 Some(spec) => all.insert(name, spec.clone()),

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use anyhow::{Context as _, ensure};
+use client::Backoff;
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::inotify::{AddWatchFlags, InotifyEvent, WatchDescriptor};
 use tokio::sync::mpsc;
@@ -18,15 +19,13 @@ use crate::inotify::Watch;
 /// Upstream's bounds for a server's answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 const LARGEST: usize = 10 << 20;
-/// When a directory that could not be read is tried again: upstream's `fileCheckFrequency`.
+/// When a missing directory is looked for again: upstream's `fileCheckFrequency`.
 const AGAIN: Duration = Duration::from_secs(20);
 /// How often files are read that cannot be watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a directory may be away before its Pods end: to put another in its place takes two steps.
 const REPLACING: Duration = Duration::from_secs(5);
 
-/// When a path or a manifest that could not be read is retried.
-const RETRY: Duration = Duration::from_secs(2);
 const WORK: &str = "read static Pods";
 const COMES_OR_GOES: AddWatchFlags =
     AddWatchFlags::IN_CREATE.union(AddWatchFlags::IN_MOVE).union(AddWatchFlags::IN_DELETE);
@@ -42,6 +41,7 @@ pub async fn files(
     failures: Failures,
 ) -> anyhow::Result<()> {
     let path = std::path::absolute(&path).with_context(|| format!("finding {}", path.display()))?;
+    let mut backoff = Backoff::default();
     let only = loop {
         if let Some(is_file) = failures.track(WORK, util::fs::is_file(&path)) {
             break is_file.then_some(path.as_path());
@@ -49,7 +49,7 @@ pub async fn files(
         if listed.send((Source::File, None)).await.is_err() {
             return Ok(());
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(backoff.wait()).await;
     };
     let dir = only.and_then(Path::parent).unwrap_or(&path);
     if let Err(error) = util::fs::create_dir_all(dir) {
@@ -58,12 +58,13 @@ pub async fn files(
     let mut directory = Directory { path: dir, watch: None, above: None, is_watched: true, known: BTreeMap::new() };
     // Since when it is away.
     let mut missed = None;
+    let mut has_warned = false;
     loop {
         let (pods, again) = match directory.read(only, &node_name) {
             Ok((contents, errors)) => {
-                missed = None;
+                (missed, has_warned) = (None, false);
                 // An invalid manifest stays so until inotify reports a change.
-                let retry = errors.iter().any(anyhow::Error::is::<io::Error>).then_some(RETRY);
+                let retry = errors.iter().any(anyhow::Error::is::<io::Error>).then(|| backoff.wait());
                 failures.track(WORK, errors.into_iter().next().map_or(Ok(()), Err));
                 (Some(contents), retry.or((!directory.is_watched).then_some(POLL_INTERVAL)))
             }
@@ -78,9 +79,11 @@ pub async fn files(
                 }
             }
             Err(error) => {
-                tracing::warn!(dir = %dir.display(), %error, "reading static Pods failed; keeping the current ones");
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(dir = %dir.display(), %error, "reading static Pods failed; keeping them");
+                }
                 failures.track(WORK, Err::<(), _>(format!("list {}: {error}", dir.display())));
-                (None, Some(AGAIN))
+                (None, Some(backoff.wait()))
             }
         };
         if listed.send((Source::File, pods)).await.is_err() {
@@ -117,7 +120,7 @@ impl Directory<'_> {
         let (mut known, mut errors, mut is_partial) = (BTreeMap::new(), Vec::new(), false);
         for file in manifests(self.path)?.iter().filter(|file| only.is_none_or(|only| only == *file)) {
             let pods = self.manifest(file, node_name).map(Some).unwrap_or_else(|error| {
-                errors.push(error.context(format!("manifest {}", file.display())));
+                errors.push(error);
                 self.known.get(file).cloned()
             });
             is_partial |= pods.is_none();
@@ -150,7 +153,8 @@ impl Directory<'_> {
             let gone = AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF;
             self.add_watch(file, AddWatchFlags::IN_CLOSE_WRITE | gone);
         }
-        util::fs::read(file)?.map_or(Ok(Vec::new()), |text| manifest::read(&text, Source::File, node_name))
+        let Some(text) = util::fs::read(file)? else { return Ok(Vec::new()) };
+        manifest::read(&text, Source::File, node_name).with_context(|| format!("manifest {}", file.display()))
     }
 
     async fn changed(&self) -> io::Result<()> {

@@ -211,3 +211,18 @@ async fn a_refused_mirror_pod_is_reported_and_retried() {
     node.until("a mirror", || node.api.get("api/v1/namespaces/default/pods", "web-n1")).await;
     node.stop().await;
 }
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn an_operation_that_panics_is_reported_and_retried() {
+    for call in ["sandbox", "create"] {
+        let node = Node::start();
+        node.runtime.panic_once(call);
+        node.bind("web", app());
+        assert!(node.event("Failed").await.contains("panicked"), "{call}");
+        node.phase("web", "Running").await;
+        let count = |wanted: &str| node.runtime.calls().iter().filter(|made| made.as_str() == wanted).count();
+        assert_eq!((count("sandbox web"), count("start c")), (1, 1), "{call}");
+        node.stop().await;
+    }
+}

@@ -39,6 +39,7 @@ struct State {
     calls: Vec<String>,
     stuck: Vec<UnixStream>,
     exits_after_listing: Vec<String>,
+    panics: BTreeSet<&'static str>,
 }
 
 pub struct Fake {
@@ -73,6 +74,11 @@ impl Fake {
     /// Each later start of a container takes this long.
     pub fn delay_starts(&self, delay: std::time::Duration) {
         self.state.lock().start_delay = delay;
+    }
+
+    /// The next call of this kind panics: `sandbox` or `create`.
+    pub fn panic_once(&self, call: &'static str) {
+        self.state.lock().panics.insert(call);
     }
 
     pub fn mend_image(&self, image: &str) {
@@ -171,6 +177,7 @@ impl Runtime for Fake {
 
     async fn run_pod_sandbox(&self, config: PodSandboxConfig) -> Result<String> {
         let mut state = self.state.lock();
+        assert!(!state.panics.remove("sandbox"), "the test asked for a panic");
         state.serial += 1;
         let id = format!("s{}", state.serial);
         state.calls.push(format!("sandbox {}", config.name));
@@ -218,6 +225,7 @@ impl Runtime for Fake {
 
     async fn create_container(&self, sandbox_id: &str, config: ContainerConfig) -> Result<String> {
         let mut state = self.state.lock();
+        assert!(!state.panics.remove("create"), "the test asked for a panic");
         state.serial += 1;
         let id = format!("c{}", state.serial);
         state.calls.push(format!("create {}", config.name));

@@ -53,7 +53,12 @@ impl Scan {
             let Some(entry) = util::fs::optional(entry)? else { break };
             let Some(left) = self.entries_left.checked_sub(1) else { break };
             self.entries_left = left;
-            let Some(metadata) = util::fs::optional(entry.metadata())? else { continue };
+            let metadata = match util::fs::optional(entry.metadata()) {
+                Ok(Some(metadata)) => metadata,
+                // A FUSE mount may be dead, or closed to other users.
+                Err(error) if !is_mount_point(directory, entry.file_name().as_ref()) => return Err(error),
+                Ok(None) | Err(_) => continue,
+            };
             let may_be_mounted = metadata.is_dir() || metadata.dev() != self.device;
             if may_be_mounted && is_mount_point(directory, entry.file_name().as_ref()) {
                 continue;
