@@ -144,9 +144,10 @@ impl Cgroups {
         text.unwrap_or_default().lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok()).unwrap_or(0)
     }
 
-    /// The processes of a group and of those below it.
+    /// The processes of a group and of those below it. For statistics: it is empty after an error.
     pub fn processes(&self, name: &str) -> Vec<i32> {
-        self.layout.directories(name).first().map(|group| kubelet_runtime::cgroup::processes(group)).unwrap_or_default()
+        let groups = self.layout.directories(name);
+        groups.first().and_then(|group| kubelet_runtime::cgroup::processes(group).ok()).unwrap_or_default()
     }
 
     /// Some process of a group.

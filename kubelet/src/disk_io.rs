@@ -83,7 +83,7 @@ impl DiskIo {
         totals.retain(|group, _| groups.contains(group));
         let of_group = |group: &String| {
             let mut sum = ReadWrite::default();
-            for pid in layout.directories(group).first().map(|directory| processes(directory)).unwrap_or_default() {
+            for pid in layout.directories(group).first().and_then(|group| processes(group).ok()).unwrap_or_default() {
                 let text = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
                 sum.read += number(text.lines(), "read_bytes: ");
                 sum.write += number(text.lines(), "write_bytes: ");

@@ -41,7 +41,7 @@ impl PausablePod {
     }
 
     /// Whether nothing has resumed it, as the end of the Pod does.
-    pub fn is_still_paused(&self) -> bool {
+    pub fn is_still_paused(&self) -> io::Result<bool> {
         self.agent.cgroups.layout().is_frozen(&self.cgroup)
     }
 }
@@ -57,8 +57,10 @@ impl Drop for PausablePod {
 
 /// Resumes the Pods that an earlier process left paused, because it was killed together with its timer.
 pub(crate) fn resume_all(agent: &Agent) -> io::Result<()> {
-    for (_, cgroup) in agent.cgroups.pods()?.iter().filter(|(_, cgroup)| agent.cgroups.layout().is_frozen(cgroup)) {
-        util::fs::optional(agent.cgroups.layout().set_frozen(cgroup, false))?;
+    let layout = agent.cgroups.layout();
+    // Thawing a group that is not frozen does no harm.
+    for (_, cgroup) in agent.cgroups.pods()?.iter().filter(|(_, cgroup)| layout.is_frozen(cgroup).unwrap_or(true)) {
+        util::fs::optional(layout.set_frozen(cgroup, false))?;
     }
     Ok(())
 }

@@ -51,7 +51,7 @@ impl Drop for MemoryLimit {
 /// lists its whole process until it is gone.
 fn wait_for_own_threads(directory: &Path) -> bool {
     let (pid, deadline) = (nix::unistd::getpid().as_raw(), Instant::now() + THREAD_EXIT_TIMEOUT);
-    while cgroup::processes(directory).contains(&pid) {
+    while !cgroup::processes(directory).is_ok_and(|listed| !listed.contains(&pid)) {
         if Instant::now() >= deadline {
             return false;
         }

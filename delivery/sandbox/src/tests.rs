@@ -164,7 +164,7 @@ async fn nothing_is_left_after_a_drop_or_a_kill() {
     parent.kill().unwrap();
     parent.wait().unwrap();
     let first = layout.directories(&cgroup).remove(0);
-    until("the end of the program", || kubelet_runtime::cgroup::processes(&first).is_empty()).await;
+    until("the end of the program", || kubelet_runtime::cgroup::processes(&first).unwrap().is_empty()).await;
     until("the removal of the cgroup", || crate::remove_leftovers().is_ok() && !layout.exists(&cgroup)).await;
 }
 

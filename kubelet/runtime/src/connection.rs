@@ -17,11 +17,15 @@ use crate::cri;
 use crate::shim::protocol::{Envelope, Exit, Message, Reply, Request};
 use crate::syscall::socket;
 use crate::syscall::watched::watch;
+use crate::transient::is_transient;
 
 /// An answer with the descriptors that came beside it.
 pub type Answer = (Reply, Vec<OwnedFd>);
 /// Most answers to one request: a start and an end.
 const ANSWERS: usize = 2;
+/// A lost connection ends the Pod, so a receive that fails with a transient error is retried for 30 s.
+const RECEIVE_RETRIES: u32 = 300;
+const RECEIVE_PAUSE: Duration = Duration::from_millis(100);
 
 thread_local! {
     /// Shared by the connections, because one for each Pod would be most of a running Pod's memory.
@@ -90,13 +94,21 @@ impl Connection {
     }
 
     async fn read(&self, news: &impl Fn(News)) -> io::Result<()> {
+        let is_retried = |error: &io::Error| error.kind() == io::ErrorKind::Interrupted || is_transient(error);
+        let mut retries = 0;
         loop {
             let mut ready = self.socket.readable().await?;
             let received = ready.try_io(|socket| receive(socket.get_ref()));
             let (message, fds) = match received {
+                Ok(Err(error)) if is_retried(&error) && retries < RECEIVE_RETRIES => {
+                    retries += 1;
+                    tokio::time::sleep(RECEIVE_PAUSE).await;
+                    continue;
+                }
                 Ok(received) => received?,
                 Err(_would_block) => continue,
             };
+            retries = 0;
             if message.is_empty() {
                 return Ok(());
             }

@@ -40,6 +40,16 @@ pub fn resolve(path: &Path, read_link: impl Fn(&Path) -> Option<PathBuf>) -> Opt
     Some(resolved)
 }
 
+/// As [`resolve`], for links that are read from a disk. Fails if `read_link` does.
+pub(crate) fn resolve_on_disk(
+    path: &Path,
+    read_link: impl Fn(&Path) -> std::io::Result<Option<PathBuf>>,
+) -> std::io::Result<Option<PathBuf>> {
+    let failure = std::cell::Cell::new(None);
+    let resolved = resolve(path, |path| read_link(path).map_err(|error| failure.set(Some(error))).ok()?);
+    failure.into_inner().map_or(Ok(resolved), Err)
+}
+
 /// A file in one layer.
 pub struct LayerFile {
     /// Its path on the node.
@@ -49,7 +59,7 @@ pub struct LayerFile {
 
 /// Finds what an overlay of `layers` (topmost first) has at `path`, which is relative and has no `..`. No link is
 /// followed. A deleted file is returned as its whiteout, a character device.
-pub fn try_find_in_layers(layers: &[PathBuf], path: &Path) -> std::io::Result<Option<LayerFile>> {
+pub fn find_in_layers(layers: &[PathBuf], path: &Path) -> std::io::Result<Option<LayerFile>> {
     let mut directories = layers.to_vec();
     let mut topmost = None;
     for name in path {
@@ -73,11 +83,6 @@ pub fn try_find_in_layers(layers: &[PathBuf], path: &Path) -> std::io::Result<Op
         }
     }
     Ok(topmost)
-}
-
-/// As [`try_find_in_layers`], but `None` after an error too. Only for a result that decides nothing.
-pub fn find_in_layers(layers: &[PathBuf], path: &Path) -> Option<LayerFile> {
-    try_find_in_layers(layers, path).ok()?
 }
 
 #[cfg(test)]

@@ -81,7 +81,10 @@ impl Pause for Paused<'_> {
     }
 
     fn resume(self: Box<Self>) -> Result<()> {
-        let were_paused = self.pods.iter().all(PausablePod::is_still_paused);
+        let mut were_paused = true;
+        for pod in &self.pods {
+            were_paused &= pod.is_still_paused()?;
+        }
         let has_new_writer = !writers(&self.kubelet.config().pods_dir(), self.volumes)?.is_subset(&self.writers);
         let (volumes, limit, elapsed) = (self.volumes.join(","), self.limit, self.started.elapsed());
         let stopping_ms = self.stopping.as_millis();

@@ -14,7 +14,7 @@ pub struct Owner {
 /// Looks names up in the `/etc/passwd` and `/etc/group` of these layer directories, lowest first.
 pub fn resolve(text: &str, layers: &[PathBuf]) -> Result<Owner> {
     let layers: Vec<_> = layers.iter().rev().cloned().collect();
-    lookup(text, |name| LayerFiles { layers: &layers }.try_read("etc", name))
+    lookup(text, |name| LayerFiles { layers: &layers }.read("etc", name))
 }
 
 /// Without a group, a named user gets its primary group, and a numeric one the group of the same number.

@@ -20,7 +20,8 @@ pub(super) enum Change {
 
 /// The changes by relative path. `lower` is topmost first. Blocks.
 pub(super) fn list(upper: &Path, lower: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Change>> {
-    let in_image = |path: &Path| find_in_layers(lower, path).is_some_and(|file| !is_whiteout(&file.metadata));
+    let in_image =
+        |path: &Path| find_in_layers(lower, path).map(|file| file.is_some_and(|file| !is_whiteout(&file.metadata)));
     let mut changes = BTreeMap::new();
     // Each directory, with whether it hides the image's entries.
     let mut remaining = vec![(PathBuf::new(), false)];
@@ -30,7 +31,7 @@ pub(super) fn list(upper: &Path, lower: &[PathBuf]) -> io::Result<BTreeMap<PathB
                 let mark = xattr(&upper.join(&path), c"trusted.overlay.opaque");
                 remaining.push((path.clone(), is_opaque || mark.is_some_and(|mark| mark == b"y")));
             }
-            let change = match (is_whiteout(&metadata), in_image(&path)) {
+            let change = match (is_whiteout(&metadata), in_image(&path)?) {
                 (true, false) => continue,
                 (true, true) => Change::Deleted,
                 (false, true) => Change::Modified,
@@ -39,8 +40,10 @@ pub(super) fn list(upper: &Path, lower: &[PathBuf]) -> io::Result<BTreeMap<PathB
             changes.insert(path, change);
         }
         for layer in lower.iter().filter(|_| is_opaque) {
-            for (path, _) in children(layer, &directory)?.into_iter().filter(|(path, _)| in_image(path)) {
-                changes.entry(path).or_insert(Change::Deleted);
+            for (path, _) in children(layer, &directory)? {
+                if in_image(&path)? {
+                    changes.entry(path).or_insert(Change::Deleted);
+                }
             }
         }
     }

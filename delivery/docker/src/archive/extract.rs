@@ -88,7 +88,7 @@ fn remove_tree(root: &Path) -> io::Result<()> {
 /// The IDs of the container's user.
 fn owner(user: &str) -> Result<(u32, u32)> {
     let files = LayerFiles { layers: &[PathBuf::from("/")] };
-    let read = |name| files.try_read("etc", name).map_err(|error| Error::failed(format!("read /etc/{name}: {error}")));
+    let read = |name| files.read("etc", name).map_err(|error| Error::failed(format!("read /etc/{name}: {error}")));
     let (passwd, group) = (read("passwd")?, read("group")?);
     let identity = resolve_user(&SecurityContext::default(), user, &passwd, &group).map_err(Error::invalid)?;
     Ok((identity.uid, identity.gid))

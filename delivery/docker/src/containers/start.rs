@@ -179,7 +179,8 @@ fn mount_mismatch(engine: &Engine, container: &Container, record: &Record) -> Op
     let mismatches = |mount: &&MountPoint| {
         let source = Path::new(&mount.source).join(&mount.subpath).components().collect::<std::path::PathBuf>();
         let target = paths::find_in_layers(&layers, Path::new(mount.destination.trim_start_matches('/')));
-        let (Some(target), Ok(source)) = (target, std::fs::metadata(source)) else { return false };
+        // After a failed read the runtime reports the mismatch.
+        let (Ok(Some(target)), Ok(source)) = (target, std::fs::metadata(source)) else { return false };
         !is_nested(mount) && if source.is_dir() { target.metadata.is_file() } else { target.metadata.is_dir() }
     };
     let MountPoint { source, destination, .. } = record.mounts.iter().find(mismatches)?;

@@ -100,7 +100,8 @@ async fn top(State(engine): State<Arc<Engine>>, Path(name): Path<String>, query:
     let (layout, path) = engine.core.container_cgroup(&container.running()?.cri_id)?;
     let directories = layout.directories(&path);
     let table = blocking(move || {
-        let mut pids = directories.first().map(|directory| cgroup::processes(directory)).unwrap_or_default();
+        let pids = directories.first().map_or(Ok(Vec::new()), |directory| cgroup::processes(directory));
+        let mut pids = pids.map_err(|error| Error::failed(error.to_string()))?;
         pids.sort_unstable();
         top::list(query.get("ps_args").unwrap_or("-ef"), &pids)
     })

@@ -22,7 +22,8 @@ pub(super) fn remove_tree(directory: &Path, after_kill: impl Fn()) -> io::Result
         match remove_once(directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) && start.elapsed() < REMOVE_TIMEOUT => {
-                kill_group(directory);
+                // The next attempt shows whether it worked.
+                drop(kill_group(directory));
                 after_kill();
                 std::thread::sleep((start.elapsed() / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE));
             }
@@ -56,58 +57,51 @@ pub(super) fn children(directory: &Path) -> io::Result<Vec<PathBuf>> {
 /// processes: the first says all.
 pub fn kill_all(directories: &[PathBuf]) {
     if let Some(directory) = directories.first() {
-        kill_group(directory);
+        drop(kill_group(directory));
     }
 }
 
-/// As [`kill_all`], for a caller that does not wait for the exits. Fails if a process may have been missed.
-pub fn kill_all_checked(directories: &[PathBuf]) -> io::Result<()> {
-    kill_all(directories);
-    for pid in directories.first().map_or(Ok(Vec::new()), |directory| try_processes(directory))? {
-        // It may have exited meanwhile.
-        let _ = crate::syscall::process::signal(pid, libc::SIGKILL);
-    }
-    Ok(())
-}
-
-fn kill_group(directory: &Path) {
+/// Kills every process in the group of this directory and below. Fails if one may have been missed.
+pub(crate) fn kill_group(directory: &Path) -> io::Result<()> {
     if fs::write(directory.join("cgroup.kill"), "1").is_ok() {
-        return;
+        return Ok(());
     }
-    let mut killed = std::collections::BTreeSet::new();
+    let (mut killed, mut listed) = (std::collections::BTreeSet::new(), Ok(()));
     for _ in 0..KILL_ROUNDS {
-        let fresh: Vec<i32> = processes(directory).into_iter().filter(|pid| killed.insert(*pid)).collect();
-        if fresh.is_empty() {
-            return;
+        let mut fresh = Vec::new();
+        listed = collect(directory, &mut fresh);
+        fresh.retain(|pid| killed.insert(*pid));
+        if fresh.is_empty() && listed.is_ok() {
+            return Ok(());
         }
         for pid in fresh {
             // Fails only for a signal that does not exist; a process that is gone meanwhile is as good.
             let _ = crate::syscall::process::signal(pid, libc::SIGKILL);
         }
     }
+    listed?;
+    Err(io::Error::other(format!("kill control group {}: its processes keep forking", directory.display())))
 }
 
-/// Processes in the group and below.
-pub fn processes(directory: &Path) -> Vec<i32> {
-    let text = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
-    let mut found: Vec<i32> = text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect();
-    for child in children(directory).unwrap_or_default() {
-        found.extend(processes(&child));
-    }
-    found
+/// Processes in the group and below. A group that is gone has none, and a threaded one has them in its parent.
+pub fn processes(directory: &Path) -> io::Result<Vec<i32>> {
+    let mut found = Vec::new();
+    collect(directory, &mut found).map(|()| found)
 }
 
-/// As [`processes`], but never partial. A group that is gone has none, and a threaded one has them in its parent.
-pub fn try_processes(directory: &Path) -> io::Result<Vec<i32>> {
-    let has_none =
-        |error: &io::Error| matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV | libc::EOPNOTSUPP));
-    let (text, children) = match (fs::read_to_string(directory.join("cgroup.procs")), children(directory)) {
-        (Err(error), _) | (_, Err(error)) if !has_none(&error) => return Err(error),
-        (text, children) => (text.unwrap_or_default(), children.unwrap_or_default()),
+/// Adds to `found` all processes that can be read, also after an error, so that a kill reaches them.
+fn collect(directory: &Path, found: &mut Vec<i32>) -> io::Result<()> {
+    let mut result = Ok(());
+    let mut note = |error: io::Error| {
+        if !matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV | libc::EOPNOTSUPP)) {
+            result = Err(super::named(error, "list the processes of", directory));
+        }
     };
-    let mut found: Vec<i32> = text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect();
-    for child in children {
-        found.extend(try_processes(&child)?);
+    let text = fs::read_to_string(directory.join("cgroup.procs")).map_err(&mut note).unwrap_or_default();
+    found.extend(text.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 0));
+    let below = children(directory).map_err(&mut note).unwrap_or_default();
+    for child in below {
+        result = result.and(collect(&child, found));
     }
-    Ok(found)
+    result
 }

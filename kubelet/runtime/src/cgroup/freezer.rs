@@ -13,14 +13,19 @@ const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Layout {
-    /// Whether all processes of the group are frozen.
-    pub fn is_frozen(&self, path: &str) -> bool {
+    /// Whether all processes of the group are frozen. A group that is gone is not frozen.
+    pub fn is_frozen(&self, path: &str) -> io::Result<bool> {
         let (file, line) = match self {
             Layout::V1 { .. } => ("freezer.state", "FROZEN"),
             Layout::V2 { .. } => ("cgroup.events", "frozen 1"),
         };
-        let text = self.directory("freezer", path).and_then(|directory| fs::read_to_string(directory.join(file)).ok());
-        text.is_some_and(|text| text.lines().any(|found| found == line))
+        let Some(directory) = self.directory("freezer", path) else { return Ok(false) };
+        let file = directory.join(file);
+        match fs::read_to_string(&file) {
+            Ok(text) => Ok(text.lines().any(|found| found == line)),
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) => Ok(false),
+            Err(error) => Err(named(error, "read", &file)),
+        }
     }
 
     /// Blocks until the group is frozen, or thaws it.
@@ -41,11 +46,13 @@ impl Layout {
         loop {
             // Cgroup v1 can miss a process that forks meanwhile, so the request is repeated.
             self.request_freeze(&directory, frozen)?;
-            if !frozen || self.is_frozen(path) {
+            let is_done = if frozen { self.is_frozen(path) } else { Ok(true) };
+            if matches!(is_done, Ok(true)) {
                 return Ok(());
             }
             if Instant::now() >= deadline {
                 self.request_freeze(&directory, false)?;
+                is_done?;
                 return Err(io::Error::new(io::ErrorKind::TimedOut, format!("freeze control group {path}: timed out")));
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -82,7 +89,9 @@ mod tests {
         let (layout, group) = (Layout::V2 { root: root.path().to_owned() }, root.path().join("g"));
         fs::create_dir(&group).unwrap();
         fs::write(group.join("cgroup.events"), "populated 1\nfrozen 0\n").unwrap();
-        assert!(!layout.is_frozen("g"));
+        assert!(!layout.is_frozen("g").unwrap() && !layout.is_frozen("gone").unwrap());
+        fs::create_dir_all(root.path().join("unreadable/cgroup.events")).unwrap();
+        assert!(layout.is_frozen("unreadable").is_err());
         fs::write(group.join("cgroup.events"), "populated 1\nfrozen 1\n").unwrap();
         for (frozen, written) in [(true, "1"), (false, "0")] {
             layout.set_frozen("g", frozen).unwrap();

@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 use util::sort::Sort;
 
 pub use devices::{ANY_ACCESS, DeviceKind, DeviceRule, MKNOD, access};
-pub use end::{kill_all, kill_all_checked, processes, try_processes};
+pub(crate) use end::kill_group;
+pub use end::{kill_all, processes};
 pub use limits::Limits;
 pub use placement::Placement;
 pub use stats::{Pressure, Stalled, Usage, oom_killed, pressure, usage};
@@ -324,7 +325,7 @@ mod tests {
             ..Usage::default()
         };
         assert_eq!(usage(&layout, "g"), used);
-        assert_eq!(processes(&directory), [11, 12]);
+        assert_eq!(processes(&directory).unwrap(), [11, 12]);
         for (events, killed) in [("oom 1\noom_kill 0\n", false), ("oom 1\noom_kill 2\n", true)] {
             fs::write(directory.join("memory.events"), events).unwrap();
             assert_eq!(oom_killed(&directory), killed, "{events}");

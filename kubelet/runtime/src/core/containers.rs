@@ -223,7 +223,8 @@ impl Core {
         match self.sandbox(&container.record.sandbox_id)?.connection("stop container") {
             Ok(shim) => Ok(Some(shim)),
             Err(_) => {
-                self.end_without_shim(container);
+                self.end_without_shim(container)
+                    .map_err(|error| Error::Failed { operation: "stop container", message: error.to_string() })?;
                 Ok(None)
             }
         }
@@ -268,6 +269,7 @@ impl Core {
     /// Takes away what a container has on disk and its control group.
     pub(super) fn clean_container(&self, id: &str, cgroup: &str) -> io::Result<()> {
         self.layout.remove(cgroup)?;
+        self.config.failures.clear(&super::sandboxes::kill_work(id));
         faults::here("container's group removed");
         files::remove(&self.config.container_directory(id))
     }

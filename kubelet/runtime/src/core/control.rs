@@ -67,13 +67,14 @@ impl Core {
 
     /// Whether a container's cgroup is frozen, also by an earlier core.
     pub fn is_paused(&self, id: &str) -> bool {
-        self.container(id).is_ok_and(|container| self.layout.is_frozen(&container.record.cgroup))
+        self.container(id).is_ok_and(|container| matches!(self.layout.is_frozen(&container.record.cgroup), Ok(true)))
     }
 
     /// A frozen process handles no signal, and on cgroup v1 does not even die.
     pub(super) fn thaw(&self, container: &Container) {
         let record = &container.record;
-        if self.layout.is_frozen(&record.cgroup)
+        // Thawing a group that is not frozen does no harm.
+        if self.layout.is_frozen(&record.cgroup).unwrap_or(true)
             && let Err(error) = self.layout.set_frozen(&record.cgroup, false)
         {
             tracing::warn!(id = record.id, %error, "failed to unpause a container that is being stopped");

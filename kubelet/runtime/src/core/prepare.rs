@@ -59,7 +59,7 @@ impl Core {
             files::open_to_all(&directory.join("upper"))?;
         }
         let image_volumes = self.image_volumes(&directory, &mut config)?;
-        config.devices = spec::expand_device_directories(&config.devices);
+        config.devices = spec::expand_device_directories(&config.devices)?;
         let cdi_edits = crate::cdi::inject(&mut config)?;
         let has_users = sandbox.config.namespaces.users.is_some();
         self.fill_volumes(&image.layers, &config)?;
@@ -164,7 +164,7 @@ impl Core {
         let layers: Vec<_> = upper.chain(self.lower_directories(&record.layers)).collect();
         let user = extras.user.as_ref().unwrap_or(&image.user);
         let files = spec::LayerFiles { layers: &layers };
-        let (passwd, group) = (files.try_read("etc", "passwd")?, files.try_read("etc", "group")?);
+        let (passwd, group) = (files.read("etc", "passwd")?, files.read("etc", "group")?);
         if let Some((name, _)) = extras.secret_env.iter().find(|(name, value)| !spec::is_variable(name, value)) {
             return Err(io::Error::other(format!("invalid environment variable {name:?}: bad name, or a NUL byte")));
         }

@@ -124,7 +124,7 @@ impl Core {
         }
         *sandbox.shim.lock() = None;
         for container in self.containers_of(id).iter().filter(|container| !container.is_over()) {
-            self.end_without_shim(container);
+            retry(|| self.end_without_shim(container)).map_err(failed)?;
         }
         self.compact(sandbox);
         Ok(())
@@ -185,7 +185,7 @@ impl Core {
         for container in &containers {
             let mut pids = Vec::new();
             for group in self.layout.directories(&container.record.cgroup) {
-                pids.extend(retry(|| crate::cgroup::try_processes(&group)).map_err(failed)?);
+                pids.extend(retry(|| crate::cgroup::processes(&group)).map_err(failed)?);
             }
             if let Some(pid) = pids.into_iter().min() {
                 container.runs(pid, container.record.created_at);

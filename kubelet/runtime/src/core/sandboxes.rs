@@ -29,6 +29,11 @@ pub(super) fn new_id() -> String {
     format!("{}{}", uuid::Uuid::new_v4().simple(), uuid::Uuid::new_v4().simple())
 }
 
+/// The name in [`crate::Config::failures`] for killing a container whose shim is gone.
+pub(super) fn kill_work(id: &str) -> String {
+    format!("kill container {id}, whose shim is gone")
+}
+
 impl Core {
     pub(super) async fn run_sandbox(self: &Arc<Self>, mut config: PodSandboxConfig) -> cri::Result<String> {
         if config.namespaces.host_network && config.hostname.is_empty() {
@@ -274,20 +279,22 @@ impl Core {
             return;
         }
         for container in self.containers_of(id) {
-            self.end_without_shim(&container);
+            // After a failure it still counts as running, and stopping it tries again.
+            drop(retry(|| self.end_without_shim(&container)));
         }
         self.announce(EventType::SandboxStopped, id, "");
     }
 
     /// Ends a container of which the shim is gone. It may have left the exit; a container that was never started stays.
-    pub(super) fn end_without_shim(&self, container: &Arc<Container>) {
+    /// Fails, and reports no exit, if a process may have survived: its replacement would run beside it.
+    pub(super) fn end_without_shim(&self, container: &Arc<Container>) -> io::Result<()> {
         let record = &container.record;
         let directory = self.config.container_directory(&record.id);
         let gvisor = record.oci.as_ref().and_then(|_| self.gvisor_cgroup_of(&record.sandbox_id));
         let groups = self.layout.directories(gvisor.as_ref().unwrap_or(&record.cgroup));
-        if let Err(error) = retry(|| crate::cgroup::kill_all_checked(&groups)) {
-            tracing::error!(id = record.id, %error, "failed to kill a container whose shim is gone");
-        }
+        let killed = groups.first().map_or(Ok(()), |group| crate::cgroup::kill_group(group));
+        self.config.failures.track(&kill_work(&record.id), killed.as_ref());
+        killed?;
         // As containerd has it: with a dead shim a container that ran was killed; after the node's restart nobody
         // knows.
         let (code, signal, started_at) = match *container.phase.borrow() {
@@ -308,6 +315,7 @@ impl Core {
             }
         };
         self.container_exited(&record.id, exit);
+        Ok(())
     }
 
     fn sandbox_spec(&self, state: &SandboxState) -> SandboxSpec {

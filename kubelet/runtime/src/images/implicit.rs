@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::layer::RESERVED_XATTRS;
 use crate::files;
-use crate::paths::try_find_in_layers;
+use crate::paths::find_in_layers;
 use crate::syscall::xattr;
 
 /// The file beside a layer's root that lists its pending directories, separated by zero bytes.
@@ -50,7 +50,7 @@ pub fn inherit(roots: &[PathBuf]) -> io::Result<()> {
 
 fn copy_attributes(below: &[PathBuf], root: &Path, path: &Path) -> io::Result<()> {
     let directory =
-        |layers: &[PathBuf]| try_find_in_layers(layers, path).map(|file| file.filter(|it| it.metadata.is_dir()));
+        |layers: &[PathBuf]| find_in_layers(layers, path).map(|file| file.filter(|it| it.metadata.is_dir()));
     let Some(lower) = directory(below)? else { return Ok(()) };
     let Some(own) = directory(&[root.to_owned()])? else { return Ok(()) };
     let is_inherited = |name: &[u8]| !RESERVED_XATTRS.iter().any(|prefix| name.starts_with(prefix.as_bytes()));

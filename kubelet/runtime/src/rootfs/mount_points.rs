@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use crate::files;
-use crate::paths::{find_in_layers, resolve, try_find_in_layers};
+use crate::paths::{LayerFile, find_in_layers, resolve_on_disk};
 
 /// A path in a container that something is mounted on.
 pub struct MountPoint {
@@ -26,13 +26,15 @@ pub fn create_mount_points(layer: &Path, upper: &Path, lower: &[PathBuf], points
     files::open_to_all(layer)?;
     let all: Vec<PathBuf> = std::iter::once(upper.to_owned()).chain(lower.iter().cloned()).collect();
     let links = Links { layers: &all, known: RefCell::default() };
-    let read_link = |path: &Path| links.target(path);
-    let mut points: Vec<_> =
-        points.iter().filter_map(|point| Some((resolve(&point.path, read_link)?, point.is_directory))).collect();
-    points.sort();
+    let mut resolved = Vec::new();
+    for point in points {
+        let path = resolve_on_disk(&point.path, |path| links.target(path))?;
+        resolved.extend(path.map(|path| (path, point.is_directory)));
+    }
+    resolved.sort();
     let mut parents = BTreeSet::new();
     let mut outer: Option<&Path> = None;
-    for (path, is_directory) in &points {
+    for (path, is_directory) in &resolved {
         // A mount point inside another mount is created there.
         if path.as_os_str().is_empty() || outer.is_some_and(|outer| path.starts_with(outer)) {
             continue;
@@ -69,21 +71,24 @@ struct Links<'a> {
 }
 
 impl Links<'_> {
-    fn target(&self, path: &Path) -> Option<PathBuf> {
+    fn target(&self, path: &Path) -> io::Result<Option<PathBuf>> {
         let mut known = self.known.borrow_mut();
+        if let Some(found) = known.get(path) {
+            return Ok(found.clone().flatten());
+        }
         let has_no_parent = path.parent().and_then(|parent| known.get(parent)).is_some_and(Option::is_none);
-        let look_up = || {
-            let file = (!has_no_parent).then(|| find_in_layers(self.layers, path))??;
-            Some(file.metadata.is_symlink().then(|| fs::read_link(&file.path).ok()).flatten())
-        };
-        known.entry(path.to_owned()).or_insert_with(look_up).clone().flatten()
+        let file = if has_no_parent { None } else { find_in_layers(self.layers, path)? };
+        let target = |file: LayerFile| file.metadata.is_symlink().then(|| fs::read_link(&file.path)).transpose();
+        let found = file.map(target).transpose()?;
+        known.insert(path.to_owned(), found.clone());
+        Ok(found.flatten())
     }
 }
 
 /// What the layers show at a path, unless it is deleted.
 fn visible(layers: &[PathBuf], path: &Path) -> io::Result<Option<fs::Metadata>> {
     let is_whiteout = |found: &fs::Metadata| found.mode() & libc::S_IFMT == libc::S_IFCHR && found.rdev() == 0;
-    Ok(try_find_in_layers(layers, path)?.map(|file| file.metadata).filter(|found| !is_whiteout(found)))
+    Ok(find_in_layers(layers, path)?.map(|file| file.metadata).filter(|found| !is_whiteout(found)))
 }
 
 fn create(path: &Path, is_directory: bool) -> io::Result<()> {

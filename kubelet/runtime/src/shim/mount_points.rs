@@ -12,7 +12,12 @@ use crate::syscall::fs::{make_directories, open_in_root};
 
 /// Resolves the links in a container path. The result is relative to `rootfs`.
 pub fn resolve(rootfs: &Path, path: &Path) -> io::Result<PathBuf> {
-    paths::resolve(path, |path| fs::read_link(rootfs.join(path)).ok()).ok_or(io::Error::from_raw_os_error(libc::ELOOP))
+    // A link that is missed here would later be followed outside the root.
+    let read_link = |path: &Path| match fs::read_link(rootfs.join(path)) {
+        Err(error) if crate::transient::is_transient(&error) => Err(error),
+        target => Ok(target.ok()),
+    };
+    paths::resolve_on_disk(path, read_link)?.ok_or(io::Error::from_raw_os_error(libc::ELOOP))
 }
 
 /// Creates the targets of dangling links at or above the destinations of bind mounts, as runc does. A link may be in

@@ -1,6 +1,7 @@
 //! Devices of a container: those the kubelet names, or all of the node's for a privileged one.
 
 use std::fs;
+use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
@@ -8,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::cgroup::{self, ANY_ACCESS, DeviceKind, DeviceRule, MKNOD};
 use crate::cri::{ContainerConfig, Device};
+use crate::transient::is_transient;
 
 /// Directories of /dev that are file systems of the container's own.
 const OWN: [&str; 5] = ["pts", "shm", "fd", "mqueue", "console"];
@@ -18,16 +20,16 @@ pub fn is_in_dev(device: &Device) -> bool {
 }
 
 /// Replaces each directory, such as /dev/dri, with the devices in and below it.
-pub fn expand_directories(devices: &[Device]) -> Vec<Device> {
+pub fn expand_directories(devices: &[Device]) -> io::Result<Vec<Device>> {
     let mut expanded = Vec::new();
     for device in devices {
         let directory = Path::new(&device.host_path);
-        if !directory.is_dir() {
+        if !util::fs::is_dir(directory)? {
             expanded.push(device.clone());
             continue;
         }
         let mut found = Vec::new();
-        collect(directory, &mut found);
+        collect(directory, &mut found)?;
         for host_path in found.iter().filter_map(|node| node["path"].as_str()) {
             let Ok(name) = Path::new(host_path).strip_prefix(directory) else { continue };
             expanded.push(Device {
@@ -37,43 +39,47 @@ pub fn expand_directories(devices: &[Device]) -> Vec<Device> {
             });
         }
     }
-    expanded
+    Ok(expanded)
 }
 
 /// Device nodes to make.
 pub fn nodes(config: &ContainerConfig) -> Result<Vec<Value>, String> {
     let mut nodes = Vec::new();
     for device in config.devices.iter().filter(|device| is_in_dev(device)) {
-        let node = node(Path::new(&device.host_path), &device.container_path);
+        let node = node(Path::new(&device.host_path), &device.container_path).map_err(|error| error.to_string())?;
         nodes.push(node.ok_or_else(|| format!("{} is not a device", device.host_path))?);
     }
     if config.security.privileged {
-        collect(Path::new("/dev"), &mut nodes);
+        collect(Path::new("/dev"), &mut nodes).map_err(|error| error.to_string())?;
     }
     Ok(nodes)
 }
 
-fn collect(directory: &Path, nodes: &mut Vec<Value>) {
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let path = entry.path();
-        let top = directory == Path::new("/dev");
-        if top && OWN.iter().any(|name| entry.file_name() == *name) {
+/// Skips what vanishes meanwhile, and what this node may never read, as when it runs in a container.
+fn collect(directory: &Path, nodes: &mut Vec<Value>) -> io::Result<()> {
+    for entry in util::fs::list(directory)? {
+        if directory == Path::new("/dev") && OWN.iter().any(|name| entry.name == *name) {
             continue;
         }
-        match entry.file_type() {
-            Ok(kind) if kind.is_dir() => collect(&path, nodes),
-            Ok(kind) if kind.is_char_device() || kind.is_block_device() => {
-                nodes.extend(node(&path, &path.to_string_lossy()));
+        let added = match entry.kind {
+            kind if kind.is_dir() => collect(&entry.path, nodes),
+            kind if kind.is_char_device() || kind.is_block_device() => {
+                node(&entry.path, &entry.path.to_string_lossy()).map(|found| nodes.extend(found))
             }
-            _ => {}
+            _ => Ok(()),
+        };
+        if added.as_ref().is_err_and(is_transient) {
+            return added;
         }
     }
+    Ok(())
 }
 
-fn node(host: &Path, inside: &str) -> Option<Value> {
-    let metadata = fs::metadata(host).ok()?;
-    let kind = kind(&metadata)?;
-    Some(json!({
+/// `None` if there is no device at `host`.
+fn node(host: &Path, inside: &str) -> io::Result<Option<Value>> {
+    let Some(metadata) = util::fs::metadata(host)? else { return Ok(None) };
+    let Some(kind) = kind(&metadata) else { return Ok(None) };
+    Ok(Some(json!({
         "path": inside,
         "type": kind,
         "major": libc::major(metadata.rdev()),
@@ -81,7 +87,7 @@ fn node(host: &Path, inside: &str) -> Option<Value> {
         "fileMode": metadata.mode() & 0o777,
         "uid": metadata.uid(),
         "gid": metadata.gid(),
-    }))
+    })))
 }
 
 fn kind(metadata: &fs::Metadata) -> Option<&'static str> {

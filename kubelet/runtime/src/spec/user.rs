@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use crate::cri::SecurityContext;
-use crate::paths::{self, try_find_in_layers};
+use crate::paths::{self, find_in_layers};
 
 /// Longest /etc/passwd or /etc/group that is read.
 const FILE_LIMIT: u64 = 4 << 20;
@@ -27,26 +27,18 @@ pub struct LayerFiles<'a> {
 
 impl LayerFiles<'_> {
     /// The content of `directory/name`; empty when it is in no layer, or hidden.
-    pub fn try_read(&self, directory: &str, name: &str) -> std::io::Result<String> {
+    pub fn read(&self, directory: &str, name: &str) -> std::io::Result<String> {
         let target = |path: &Path| {
-            let link = try_find_in_layers(self.layers, path)?.filter(|file| file.metadata.is_symlink());
+            let link = find_in_layers(self.layers, path)?.filter(|file| file.metadata.is_symlink());
             link.map(|link| std::fs::read_link(link.path)).transpose()
         };
-        let failure = std::cell::Cell::new(None);
-        let read_link = |path: &Path| target(path).map_err(|error| failure.set(Some(error))).ok()?;
-        let path = paths::resolve(&Path::new(directory).join(name), read_link);
-        failure.into_inner().map_or(Ok(()), Err)?;
-        let file = path.map_or(Ok(None), |path| try_find_in_layers(self.layers, &path))?;
+        let path = paths::resolve_on_disk(&Path::new(directory).join(name), target)?;
+        let file = path.map_or(Ok(None), |path| find_in_layers(self.layers, &path))?;
         let mut bytes = Vec::new();
         if let Some(file) = file.filter(|file| file.metadata.is_file()) {
             File::open(file.path)?.take(FILE_LIMIT).read_to_end(&mut bytes)?;
         }
         Ok(String::from_utf8_lossy(&bytes).into_owned())
-    }
-
-    /// As [`Self::try_read`], but retries transient errors, and is empty after a lasting one.
-    pub fn read(&self, directory: &str, name: &str) -> String {
-        crate::transient::retry(|| self.try_read(directory, name)).unwrap_or_default()
     }
 }
 
