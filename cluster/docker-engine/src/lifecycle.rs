@@ -75,7 +75,7 @@ pub fn remove_kernel_state(layout: &Layout) -> Result<()> {
         process::kill_containers(&files)?;
     }
     if util::fs::exists(network::network_directory(layout))? || files.is_ours()? {
-        docker_network::reset(&network::network(layout)).context("remove Docker's networks")?;
+        docker_network::reset(&network::network(layout, true)).context("remove Docker's networks")?;
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ pub const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 pub fn ensure(files: &Files, registries: &Registries) -> Result<()> {
     if files.running()?.is_some() {
         let stamp = files.stamp()?;
-        if stamp.foreground || (stamp == Stamp::new(&files.layout, registries) && util::fs::exists(files.socket())?) {
+        if stamp.foreground || (stamp == Stamp::new(files, registries)? && util::fs::exists(files.socket())?) {
             return Ok(());
         }
         registries.check()?;

@@ -39,7 +39,7 @@ pub fn run(files: &Files, registries: &Registries, mode: Mode) -> Result<()> {
         _ => {}
     }
     registries.check()?;
-    let mut stamp = Stamp::new(&files.layout, registries);
+    let mut stamp = Stamp::new(files, registries)?;
     stamp.foreground = mode == Mode::Foreground;
     files.claim(&stamp)?;
     match mode {
@@ -51,17 +51,17 @@ pub fn run(files: &Files, registries: &Registries, mode: Mode) -> Result<()> {
     setrlimit(Resource::RLIMIT_NOFILE, most, most).context("raise the limit of open files")?;
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start the async runtime")?;
-    let served = block::on(&runtime, Box::pin(serve(files, registries, mode, move || drop(starting))));
+    let settings = settings::engine(&files.layout, registries, stamp.manages_firewall);
+    let served = block::on(&runtime, Box::pin(serve(files, settings, mode, move || drop(starting))));
     // A blocking task may be waiting for a client.
     runtime.shutdown_timeout(Duration::from_secs(1));
     served
 }
 
-async fn serve(files: &Files, registries: &Registries, mode: Mode, started: impl FnOnce()) -> Result<()> {
+async fn serve(files: &Files, settings: docker::Settings, mode: Mode, started: impl FnOnce()) -> Result<()> {
     let handle = |kind: SignalKind| signal(kind).context("install a signal handler");
     let (mut terminate, mut interrupt) = (handle(SignalKind::terminate())?, handle(SignalKind::interrupt())?);
     let mut stop_containers = handle(SignalKind::from_raw(STOP_CONTAINERS as i32))?;
-    let settings = settings::engine(&files.layout, registries);
     let cgroup = format!("{}/shims", settings.runtime.cgroup_root);
     // Containers that start with the engine may mount the socket. Their requests wait in its backlog.
     let listener = listen(files)?;

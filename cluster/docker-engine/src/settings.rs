@@ -11,7 +11,7 @@ use kubelet::sharing::local::{LocalTags, Scope};
 use kubelet_runtime::images::Store;
 use sharing::{self, Outcome, Provenance};
 
-use crate::network::network;
+use crate::network::{for_builds, network};
 use crate::state::{Files, id};
 
 /// The engine's runtime. It has its own containers, and the node's images.
@@ -40,9 +40,9 @@ pub fn builder(layout: &Layout, images: Arc<Store>, registries: &Registries) -> 
     }
 }
 
-/// The network of build steps and sandboxed programs. Does no IO.
+/// The network of build steps and sandboxed programs.
 pub fn build_network(layout: &Layout) -> Arc<dyn builder::Network> {
-    Arc::new(docker::BuildNetwork::new(network(layout)))
+    Arc::new(docker::BuildNetwork::new(for_builds(layout)))
 }
 
 /// Opens the node's image store, and a builder on it.
@@ -54,7 +54,7 @@ pub fn open_builder(layout: &Layout, registries: &Registries) -> Result<(builder
     Ok((builder::Builder::new(builder(layout, Arc::clone(&images), registries)), images))
 }
 
-pub fn engine(layout: &Layout, registries: &Registries) -> docker::Settings {
+pub fn engine(layout: &Layout, registries: &Registries, manages_firewall: bool) -> docker::Settings {
     let (own_layout, own_registries) = (layout.clone(), registries.clone());
     docker::Settings {
         directory: Files::of(layout).directory,
@@ -62,7 +62,7 @@ pub fn engine(layout: &Layout, registries: &Registries) -> docker::Settings {
         kubelet_directory: layout.kubelet(),
         runtime: runtime_config(layout, registries),
         publisher: Arc::new(Publisher(layout.clone())),
-        network: network(layout),
+        network: network(layout, manages_firewall),
         builder: Box::new(move |images| builder(&own_layout, images, &own_registries)),
         commit: host::version::commit().to_owned(),
     }

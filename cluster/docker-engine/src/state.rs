@@ -61,22 +61,27 @@ pub struct Stamp {
     /// Tells builds of one commit apart.
     program_bytes: u64,
     registries: RegistryFlags,
-    manages_firewall: bool,
+    pub(crate) manages_firewall: bool,
     /// A user or a service manager runs it, so cox does not replace it.
     pub foreground: bool,
 }
 
 impl Stamp {
-    /// The stamp of a detached engine that runs this program.
-    pub fn new(layout: &Layout, registries: &Registries) -> Self {
-        let network = network::network(layout);
-        Self {
+    /// The stamp of a detached engine that runs this program. A running engine must not call this, which may drop its
+    /// lock.
+    pub fn new(files: &Files, registries: &Registries) -> Result<Self> {
+        // Containers must be stopped and supervised even with broken settings, so the last engine's value stays.
+        let manages_firewall = network::manages_firewall(&files.layout).or_else(|error| {
+            let last = files.stamp()?;
+            if last.version.is_empty() { Err(error) } else { Ok(last.manages_firewall) }
+        })?;
+        Ok(Self {
             version: host::version::full(),
             program_bytes: fs::metadata("/proc/self/exe").map_or(0, |metadata| metadata.len()),
             registries: registries.clone().into(),
-            manages_firewall: network.manages_firewall,
+            manages_firewall,
             foreground: false,
-        }
+        })
     }
 }
 
