@@ -10,7 +10,7 @@ use crate::apply::unchanged;
 use crate::args::CopyArgs;
 use crate::hosts::{Host, each, refuse};
 use crate::progress;
-use crate::ssh::quote;
+use crate::ssh::{EXISTS, quote};
 
 const MAX_BYTES: u64 = 1 << 20;
 
@@ -35,7 +35,7 @@ impl Content {
 pub fn run(hosts: &[&Host], content: &Content, args: &CopyArgs) -> Result<()> {
     let (name, path) = (&args.path, quote(&args.path));
     let compare = format!(
-        "if [ ! -e {path} ]; then echo absent; exit; fi; old=$(base64 -w0 <{path})\n\
+        "{EXISTS}\nif ! exists {path}; then echo absent; exit; fi; old=$(base64 -w0 <{path})\n\
          if [ \"$old\" = '{}' ]; then echo same; else echo other; fi",
         content.0
     );

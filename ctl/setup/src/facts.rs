@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 
 use crate::applied::{self, Applied};
 use crate::hosts::Role;
-use crate::ssh::{Ssh, quote};
+use crate::ssh::{EXISTS, Ssh, quote};
 
 /// Exists on one host from before a run's first change until the network check has passed.
 pub const UNVERIFIED: &str = "/etc/cox/cluster-unverified";
@@ -26,8 +26,14 @@ pub const UNVERIFIED: &str = "/etc/cox/cluster-unverified";
 /// Each fact is a line with a name, a tab and a value. The name of a file is its path, and its value is in base64.
 const FUNCTIONS: &str = r#"set +e
 fact() { printf '%s\t%s\n' "$1" "$2"; }
-file() { for f; do [ ! -f "$f" ] || fact "$f" "$(base64 -w0 <"$f")"; done; }
-has() { for f; do [ ! -e "$f" ] || fact "$f" ""; done; }"#;
+file() {
+    for f; do
+        [ -f "$f" ] || { exists "$f" && [ -f "$f" ]; } || continue
+        value=$(base64 -w0 <"$f") || exit 1
+        fact "$f" "$value"
+    done
+}
+has() { for f; do ! exists "$f" || fact "$f" ""; done; }"#;
 const SYSTEM: &str = r#"fact arch "$(uname -m)"
 fact hostname "$(uname -n)"
 fact boot-id "$(cat /proc/sys/kernel/random/boot_id)"
@@ -45,7 +51,9 @@ file /etc/cox/config.yaml /etc/cox/config.yaml.d/*.yaml /etc/cox/config.yaml.d/*
 fact time "$(date +%s)""#;
 /// `identity.json` has a private key, which must stay on the host.
 const DATA: &str = r#"for key in nodeName address; do
-    fact $key "$(sed -n 's/.*"'$key'": *"\([^"]*\)".*/\1/p' identity.json)"
+    exists identity.json || break
+    value=$(sed -n 's/.*"'$key'": *"\([^"]*\)".*/\1/p' identity.json) || exit 1
+    fact $key "$value"
 done
 has pki/ca.key pki/kubelet-client.crt store
 file pki/ca.crt pki/former-cas.txt servers settings.json shared-settings.json network.json external-etcd.json"#;
@@ -97,7 +105,7 @@ struct Report(BTreeMap<String, String>);
 
 impl Report {
     fn of(ssh: &Ssh, script: &str) -> Result<Self> {
-        let output = ssh.run(&format!("{FUNCTIONS}\n{script}")).context("cannot examine the host")?;
+        let output = ssh.run(&format!("{EXISTS}\n{FUNCTIONS}\n{script}")).context("cannot examine the host")?;
         let pairs = output.lines().filter_map(|line| line.split_once('\t'));
         Ok(Self(pairs.map(|(name, value)| (name.to_owned(), util::terminal::escape_line(value).into())).collect()))
     }
@@ -142,7 +150,8 @@ impl Facts {
             Some(dir) => dir.display().to_string(),
             None => data_dir.filter(|_| !system.has(&default_ca)).unwrap_or(default).to_owned(),
         };
-        let data = Report::of(ssh, &format!("cd {} || exit 0\n{DATA}", quote(&data_dir)))?;
+        let dir = quote(&data_dir);
+        let data = Report::of(ssh, &format!("exists {dir}/. || exit 0\ncd {dir} || exit 1\n{DATA}"))?;
         let service = system.text("service").unwrap_or_default();
         let is_server = data.has("pki/ca.key") && (data.has("store") || data.has("external-etcd.json"));
         let text = |path: &str| data.file(path).unwrap_or_default();

@@ -13,7 +13,7 @@ use views::coordination::v1::Lease;
 use views::core::v1::Node;
 
 use crate::hosts::{Host, each};
-use crate::ssh::quote;
+use crate::ssh::{EXISTS, quote};
 
 const POLL: Duration = Duration::from_millis(500);
 const MAX_POLL: Duration = Duration::from_secs(5);
@@ -256,7 +256,7 @@ fn require_no_rotation(server: &Host) -> Result<()> {
         Unfinished,
     }
     let path = quote(&format!("{}/pki/{}", server.facts.data_dir, datadir::layout::CA_ROTATION));
-    let state = server.run(&format!("if [ -e {path} ]; then cat {path}; else echo null; fi"))?;
+    let state = server.run(&format!("{EXISTS}\nif exists {path}; then cat {path}; else echo null; fi"))?;
     let state: Option<Rotation> =
         serde_json::from_str(&state).with_context(|| format!("cannot parse {path} on {server}"))?;
     ensure!(

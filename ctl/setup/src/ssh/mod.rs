@@ -36,6 +36,13 @@ pub const RESTORE_PROXY: &str = r#"[ -z "$login_proxy" ] || export HTTPS_PROXY="
 pub const TIMEOUT: Duration = Duration::from_secs(180);
 /// Put this before a command that may outlive an interrupted run. The next run waits for it to end.
 pub const EXCLUSIVE: &str = "flock -o /run/cox-cluster.step";
+/// Defines `exists PATH`. Unlike `[ -e PATH ]`, it ends the script after an error other than absence.
+pub const EXISTS: &str = r#"exists() {
+    [ ! -e "$1" ] || return 0
+    why=$(ls -dL -- "$1" 2>&1) && return 0
+    case $why in *"No such file or directory" | *"Not a directory") return 1 ;; esac
+    echo "$why" >&2; exit 1
+}"#;
 const HEARTBEAT: Duration = Duration::from_secs(10);
 /// Holds the lock while heartbeats arrive, or prints `held` and its holder.
 ///
