@@ -3,6 +3,7 @@
 //! The load balancer controller reads the report from the Node, and leaves this node out of the Service's addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::time::Duration;
 
 use client::Api;
@@ -80,7 +81,11 @@ impl Tracker {
             return;
         }
         self.next_scan = Instant::now() + SCAN_INTERVAL;
-        let old = std::mem::replace(&mut node.listeners, self.read(own));
+        let old = match self.read(own) {
+            Ok(found) => std::mem::replace(&mut node.listeners, found),
+            // Without the known listeners, Services would take their ports.
+            Err(error) => return tracing::warn!(%error, "failed to list the node's listeners; retrying"),
+        };
         let new = &node.listeners;
         let changed = old.0.keys().chain(new.0.keys()).filter(|key| old.0.get(key) != new.0.get(key));
         let changed: Ports = changed.map(|(protocol, address)| (*protocol, address.port())).collect();
@@ -88,13 +93,13 @@ impl Tracker {
         dirty.extend(affected.map(|(name, _)| name.clone()));
     }
 
-    fn read(&mut self, own: &BTreeSet<u64>) -> Listeners {
+    fn read(&mut self, own: &BTreeSet<u64>) -> io::Result<Listeners> {
         let ports: Ports = self.requested.values().flatten().copied().collect();
         let protocols: BTreeSet<Protocol> = ports.iter().map(|(protocol, _)| *protocol).collect();
         let known = std::mem::take(&mut self.owners);
         let mut found = Listeners::default();
         for protocol in protocols {
-            let sockets = listeners::read(protocol).into_iter().filter(|socket| !own.contains(&socket.inode));
+            let sockets = listeners::list(protocol)?.into_iter().filter(|socket| !own.contains(&socket.inode));
             for socket in sockets.filter(|socket| ports.contains(&(protocol, socket.address.port()))) {
                 let owner = known.get(&socket).cloned().or_else(|| Some(socket.owner()?.name));
                 let owner = owner.unwrap_or_else(|| "another program".to_owned());
@@ -102,7 +107,7 @@ impl Tracker {
                 self.owners.insert(socket, owner);
             }
         }
-        found
+        Ok(found)
     }
 
     /// Publishes the conflicts that the controller resolves, and returns a line for each of the others.

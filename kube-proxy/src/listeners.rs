@@ -1,7 +1,7 @@
 //! The sockets that listen in this network namespace, and the processes that own them, from `/proc`.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
+use std::io::{self, BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
 
 use crate::model::Protocol;
@@ -20,18 +20,26 @@ pub struct Process {
     pub pid: u32,
 }
 
-/// The listeners in the calling thread's network namespace. SCTP has none. Blocks.
+/// The listeners, or none after an error. Only for a result that improves a message. Blocks.
 pub fn read(protocol: Protocol) -> Vec<Socket> {
+    list(protocol).unwrap_or_default()
+}
+
+/// The listeners in the calling thread's network namespace. SCTP has none. Blocks.
+pub(crate) fn list(protocol: Protocol) -> io::Result<Vec<Socket>> {
     let (tables, state) = match protocol {
         Protocol::Tcp => (["tcp", "tcp6"], "0A"),
         Protocol::Udp => (["udp", "udp6"], "07"),
-        Protocol::Sctp => return Vec::new(),
+        Protocol::Sctp => return Ok(Vec::new()),
     };
     let mut found = Vec::new();
-    // A kernel without IPv6 lacks the second table.
-    for file in tables.iter().filter_map(|table| File::open(format!("/proc/thread-self/net/{table}")).ok()) {
-        for line in BufReader::new(file).lines().map_while(Result::ok).skip(1) {
-            match parse(&line, state) {
+    for table in tables {
+        // A kernel without IPv6 lacks the second table.
+        let Some(file) = util::fs::optional(File::open(format!("/proc/thread-self/net/{table}")))? else { continue };
+        let mut lines = BufReader::new(file).lines();
+        let _header = lines.next().transpose()?;
+        for line in lines {
+            match parse(&line?, state) {
                 Some(socket) => found.push(socket),
                 // TCP listeners come first, and a busy machine has a million connections after them.
                 None if protocol == Protocol::Tcp => break,
@@ -39,7 +47,7 @@ pub fn read(protocol: Protocol) -> Vec<Socket> {
             }
         }
     }
-    found
+    Ok(found)
 }
 
 /// Parses a line of `/proc/net/tcp` and its relatives. Returns `None` for a socket in another state.

@@ -76,13 +76,16 @@ fn layout(ip: Ip) -> Layout {
 }
 
 /// Whether the table exists in this network namespace. Asking the kernel for it directly would create it.
-pub fn is_in_use(ip: Ip) -> bool {
-    let names = std::fs::read_to_string(layout(ip).names_file).unwrap_or_default();
-    names.lines().any(|name| name == TABLE)
+pub fn is_in_use(ip: Ip) -> io::Result<bool> {
+    match util::fs::read_to_string(layout(ip).names_file) {
+        // Only the namespace's root can read the file, and only root could change the table.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(false),
+        names => Ok(names?.is_some_and(|names| names.lines().any(|name| name == TABLE))),
+    }
 }
 
 pub fn read(ip: Ip) -> Result<Option<Table>> {
-    if !is_in_use(ip) {
+    if !is_in_use(ip)? {
         return Ok(None);
     }
     let (family, domain, level) = match ip {

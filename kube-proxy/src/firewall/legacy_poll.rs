@@ -23,7 +23,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// Yields when the table appears, and then whenever it differs from the previous poll.
 pub fn changes(ip: Ip) -> BoxStream<'static, ()> {
     let changes = futures::stream::unfold(None, move |previous| async move {
-        if !legacy::is_in_use(ip)
+        if !matches!(legacy::is_in_use(ip), Ok(true))
             && let Err(error) = wait_until_in_use(ip).await
         {
             tracing::warn!(%error, "failed to watch {LOCK_FILE}; polling for iptables-legacy instead");
@@ -51,7 +51,7 @@ async fn wait_until_in_use(ip: Ip) -> io::Result<()> {
     loop {
         // If the file is missing, its creation wakes this loop.
         _ = inotify.add_watch(LOCK_FILE, AddWatchFlags::IN_CLOSE);
-        if legacy::is_in_use(ip) {
+        if legacy::is_in_use(ip)? {
             return Ok(());
         }
         events.readable().await?.clear_ready();
