@@ -100,7 +100,8 @@ pub async fn withdraw(layout: &Layout, store: &Store, tags: &[String]) -> Result
             let removed = LocalTag { scope: Scope::Removed, ..record.clone() };
             // On a full disk, the running node must still be told.
             drop(local_tags.swap(&record, Some(&removed)));
-        } else if is_removed(store, &record)? {
+        } else if matches!(is_removed(store, &record), Ok(true)) {
+            // An unreadable image must not hold up the other tags. The running node reports and retries it.
             gone.insert(record.spec.tag);
         }
     }

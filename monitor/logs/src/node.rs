@@ -29,6 +29,8 @@ use crate::search::Search;
 use crate::{CONTENT_TYPE, SECOND, now, record};
 
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
+/// The pause after a round that could not read what is pending.
+const RETRY: Duration = Duration::from_secs(10);
 const MAX_PENDING: usize = 2048;
 const MAX_PENDING_PER_NAMESPACE: usize = 1024;
 const MAX_SEARCHES: usize = 16;
@@ -192,7 +194,9 @@ impl Logs {
             if let Err(error) = task::spawn_blocking(move || logs.flush()).await {
                 tracing::warn!(%error, "archiving logs was interrupted");
             }
-            let _ = tokio::time::timeout(interval, self.work.notified()).await;
+            let is_done = self.is_recovered.load(Ordering::Relaxed) && self.state.lock().pending.is_empty();
+            let pause = if is_done { interval } else { interval.min(RETRY) };
+            let _ = tokio::time::timeout(pause, self.work.notified()).await;
         }
     }
 

@@ -38,12 +38,12 @@ struct Part {
     inode: u64,
 }
 
-/// Ends at the first error. A power cut can truncate a compressed file, which must not hide the newer ones.
+/// Ends where the content is damaged. A power cut can truncate a compressed file, which must not hide the newer ones.
 struct Decompressed<R>(GzDecoder<R>);
 
 impl<R: Read> Read for Decompressed<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        Ok(self.0.read(buffer).unwrap_or(0))
+        self.0.read(buffer).or_else(|error| if error.raw_os_error().is_some() { Err(error) } else { Ok(0) })
     }
 }
 
