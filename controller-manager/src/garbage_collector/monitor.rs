@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use client::watch::{self, Event, Watch};
 use client::{Api, Lean};
@@ -23,6 +24,7 @@ const APIS: &[(&str, &str)] =
 pub struct Monitor {
     resource: Arc<Resource>,
     stop: CancellationToken,
+    is_listed: Arc<AtomicBool>,
 }
 
 impl Monitor {
@@ -30,7 +32,8 @@ impl Monitor {
     pub fn start(collector: &Arc<Collector>, resource: Arc<Resource>) -> (Self, oneshot::Receiver<()>) {
         let stop = collector.stop.child_token();
         let (listed, first) = oneshot::channel();
-        let run = run(Arc::clone(collector), Arc::clone(&resource), listed);
+        let is_listed = Arc::new(AtomicBool::new(false));
+        let run = run(Arc::clone(collector), Arc::clone(&resource), listed, Arc::clone(&is_listed));
         let stopped = stop.clone();
         client::spawn(async move {
             tokio::select! {
@@ -38,7 +41,12 @@ impl Monitor {
                 () = run => {}
             }
         });
-        (Self { resource, stop }, first)
+        (Self { resource, stop, is_listed }, first)
+    }
+
+    /// Its kind, until the graph has the first full list.
+    pub fn unlisted(&self) -> Option<Arc<Resource>> {
+        (!self.is_listed.load(Ordering::Acquire)).then(|| Arc::clone(&self.resource))
     }
 
     /// Whether it watches just this: a kind may come back in another version or scope.
@@ -53,7 +61,7 @@ impl Monitor {
     }
 }
 
-async fn run(collector: Arc<Collector>, resource: Arc<Resource>, listed: oneshot::Sender<()>) {
+async fn run(collector: Arc<Collector>, resource: Arc<Resource>, listed: oneshot::Sender<()>, is_listed: Arc<AtomicBool>) {
     let names_apis = APIS.contains(&(resource.api.group.as_str(), resource.api.plural.as_str()));
     let api: Api<Lean> = Api::all_with(collector.client.clone(), &resource.api);
     let mut events = Watch::new(api, watch::Config::default());
@@ -71,6 +79,7 @@ async fn run(collector: Arc<Collector>, resource: Arc<Resource>, listed: oneshot
                 }
                 remove_unlisted(&collector, &resource, &std::mem::take(&mut list));
                 if let Some(listed) = listed.take() {
+                    is_listed.store(true, Ordering::Release);
                     // Nobody waits for a kind that came later.
                     listed.send(()).unwrap_or_default();
                 } else {

@@ -9,11 +9,14 @@ use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Api;
-use kube::api::{DeleteParams, DynamicObject, ObjectMeta, Patch, PatchParams, Preconditions, PropagationPolicy};
+use kube::api::{
+    DeleteParams, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams, Preconditions, PropagationPolicy,
+};
 use serde_json::json;
 
 use super::Collector;
 use super::graph::{Known, Node, Owner, Task, Uid, uid};
+use super::monitor::Monitor;
 use super::verdict::{FOREGROUND, ORPHAN, OwnerState, Verdict, decide};
 use crate::context::{gone_is_fine, is_code, only};
 use crate::kinds::Resource;
@@ -271,12 +274,36 @@ impl Collector {
             .with_context(|| format!("remove finalizer {finalizer} from {} {}", node.resource.api.kind, node.name))
     }
 
+    /// Fails if a kind that has not been listed yet may have dependents of `owner`.
+    async fn require_all_dependents(&self, owner: &Node) -> anyhow::Result<()> {
+        let unlisted: Vec<Arc<Resource>> = self.monitors.lock().values().filter_map(Monitor::unlisted).collect();
+        for resource in unlisted {
+            let api: Api<DynamicObject> = match (owner.resource.namespaced, resource.namespaced) {
+                (true, true) => self.api(&resource, &owner.namespace),
+                (true, false) => continue,
+                (false, _) => Api::all_with(self.client.clone(), &resource.api),
+            };
+            let (plural, name) = (&resource.api.plural, &owner.name);
+            match api.list_metadata(&ListParams::default().limit(1)).await {
+                Ok(list) if list.items.is_empty() => {}
+                Ok(_) => bail!("the dependents of {name} are unknown until {plural} have been listed"),
+                // Some extension servers do not serve what their discovery offers.
+                Err(error) if is_code(&error, 404) || is_code(&error, 405) => {}
+                Err(error) => return Err(error).with_context(|| format!("look for dependents of {name} in {plural}")),
+            }
+        }
+        Ok(())
+    }
+
     async fn orphan(&self, owner: Uid) -> anyhow::Result<()> {
-        let (node, dependents) = {
+        let node = self.graph.lock().node(owner).filter(|node| node.orphaning).cloned();
+        let Some(node) = node else { return Ok(()) };
+        // A dependent that the graph lacks would keep its reference, and be deleted once its kind is listed.
+        self.require_all_dependents(&node).await?;
+        let dependents = {
             let graph = self.graph.lock();
-            let Some(node) = graph.node(owner).filter(|node| node.orphaning) else { return Ok(()) };
             let dependents = graph.dependents(owner).into_iter().filter_map(|d| Some((d, graph.node(d)?.clone())));
-            (node.clone(), dependents.collect::<Vec<_>>())
+            dependents.collect::<Vec<_>>()
         };
         let released = futures::stream::iter(dependents)
             .map(|(uid, dependent)| async move { self.release(&dependent, uid, owner).await })
