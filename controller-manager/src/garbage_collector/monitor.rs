@@ -61,7 +61,12 @@ impl Monitor {
     }
 }
 
-async fn run(collector: Arc<Collector>, resource: Arc<Resource>, listed: oneshot::Sender<()>, is_listed: Arc<AtomicBool>) {
+async fn run(
+    collector: Arc<Collector>,
+    resource: Arc<Resource>,
+    listed: oneshot::Sender<()>,
+    is_listed: Arc<AtomicBool>,
+) {
     let names_apis = APIS.contains(&(resource.api.group.as_str(), resource.api.plural.as_str()));
     let api: Api<Lean> = Api::all_with(collector.client.clone(), &resource.api);
     let mut events = Watch::new(api, watch::Config::default());
