@@ -169,6 +169,8 @@ pub struct CopyStatus {
     pub renewed_seconds_ago: Option<u64>,
     /// Whether a failover has revoked the lease that the node was last assigned.
     pub is_revoked: bool,
+    /// Whether the node cannot tell what the copy holds. [`Self::error`] then says why.
+    pub is_unreadable: bool,
 }
 
 impl Report {

@@ -127,7 +127,8 @@ fn refresh(known: &mut BTreeMap<PathBuf, Known>, dir: &Path, layout: &Layout) ->
         let known = known.entry(lease.0.clone()).or_default();
         // The Pods come first, because a new lease is granted before it gets any.
         let pods = lease.pods();
-        is_current &= lease.end().map(|end| known.end = end).is_ok();
+        // A grant is never taken back. Its file goes when the fence is lifted, perhaps before those of the Pods.
+        is_current &= lease.end().map(|end| known.end = known.end.max(end)).is_ok();
         let Ok(pods) = pods else {
             is_current = false;
             continue;
@@ -178,6 +179,9 @@ mod tests {
         lease.add_pod("a", "/pod-a").unwrap();
         let end = lease.end().unwrap();
         assert!(refresh(&mut known, &node, &layout));
+        fs::rename(lease.0.join("server"), lease.0.join("lifted")).unwrap();
+        assert!(refresh(&mut known, &node, &layout) && known[&lease.0].end == end);
+        fs::rename(lease.0.join("lifted"), lease.0.join("server")).unwrap();
         for path in [lease.0.join("server"), lease.0.join("pod-a"), node.clone()] {
             fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).unwrap();
             std::os::unix::fs::symlink(&path, &path).unwrap();

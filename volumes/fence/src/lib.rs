@@ -22,7 +22,7 @@ use util::file::{Durability, Replace, Temporary, sync_parent};
 use views::core::v1::PersistentVolume;
 use volume_copy::{MOUNTS, mounted_by};
 use volume_transfer::relocate::may_hold_lease;
-use volume_transfer::standby::state_of;
+use volume_transfer::standby::may_have_lease;
 
 pub use self::lease::Fence;
 use self::lease::{Grantor, Lease};
@@ -226,7 +226,7 @@ async fn renew(config: &Config, api: &Objects, fence: &Fence) -> Result<()> {
             return Ok(());
         }
         is_mounted = true;
-        is_needed |= state_of(PersistentVolume::of(&stored)).is_some_and(|state| state.lease.is_some());
+        is_needed |= may_have_lease(PersistentVolume::of(&stored));
     }
     if is_needed {
         lease.grant(Grantor::Server, asked)?;

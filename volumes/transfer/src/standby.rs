@@ -31,6 +31,12 @@ pub fn state_of(volume: PersistentVolume<'_>) -> Option<State> {
     json::from_str(volume.metadata().annotations().get(STATE_ANNOTATION)?).ok()
 }
 
+/// False only if the volume is known to have no lease, so not if its state does not parse.
+pub fn may_have_lease(volume: PersistentVolume<'_>) -> bool {
+    volume.metadata().annotations().get(STATE_ANNOTATION).is_some()
+        && state_of(volume).is_none_or(|state| state.lease.is_some())
+}
+
 /// Whether an administrator has declared that the node's machine is off. As upstream, that needs it to be not Ready.
 pub fn is_out_of_service(node: Node<'_>) -> bool {
     !node.is_ready() && node.spec().taints().iter().any(|taint| taint.key() == OUT_OF_SERVICE)

@@ -253,10 +253,13 @@ impl Controller {
     /// `home` is told first, because it would stop its Pods if the copy's node no longer renewed its lease.
     async fn remove(&self, place: &Place, home: Option<Arc<Node>>, members: &[String]) -> Result<()> {
         let others = self.volumes().into_iter().filter(|volume| !members.contains(&volume.name_any()));
-        let mut states = others
-            .filter(|volume| volume.annotations().contains_key(ANNOTATION))
-            .filter_map(|volume| state_of(&volume));
-        let is_used = states.any(|state| state.place.iter().chain(&state.earlier).any(|other| other.set == place.set));
+        let is_used = others.filter(|volume| volume.annotations().contains_key(ANNOTATION)).any(|volume| {
+            match state_of(&volume) {
+                Some(state) => state.place.iter().chain(&state.earlier).any(|other| other.set == place.set),
+                // A state that does not parse may still name the set.
+                None => volume.annotations().get(STATE_ANNOTATION).is_some_and(|text| text.contains(&place.set)),
+            }
+        });
         if is_used {
             return Ok(());
         }

@@ -203,6 +203,11 @@ impl Controller {
         let is_known = sent.is_ok() || lease.is_some_and(|lease| lease.is_enforced);
         let report =
             self.assign_target(&Assignment { home: home.filter(|_| is_known), ..assignment }).await.map_err(message);
+        // A copy that cannot be read must not pass for an incomplete one, which may be removed.
+        let report = report.and_then(|report| match report.copy(&place.set).filter(|copy| copy.is_unreadable) {
+            Some(copy) => Err(copy.error.clone().unwrap_or_default()),
+            None => Ok(report),
+        });
         let (copy, now) = (report.as_ref().ok().and_then(|it| it.copy(&place.set)), jiff::Timestamp::now().as_second());
         for (Member { state, .. }, &volume) in members.iter_mut().zip(views) {
             let name = volume.metadata().name();

@@ -26,6 +26,11 @@ const POLL: Duration = Duration::from_millis(250);
 /// The oldest entry is dropped from [`State::former`]. Its data stays, and `cox volume list` shows it.
 const MAX_FORMER: usize = 8;
 
+/// Why a volume is known to have no copy that a failover could use.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct NoCopy(String);
+
 /// Who has decided that the volume's node is lost.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
@@ -163,9 +168,12 @@ impl Session<'_> {
                 continue;
             }
             let report = ask(&self.api.with_timeout(STATUS_TIMEOUT), &place.node, "status", &Query::default()).await?;
-            let Some(copy) = report.copy(&place.set).filter(|copy| copy.has(volume.metadata().name())) else {
-                let why = report.copy(&place.set).and_then(|copy| copy.error.as_ref());
-                let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+            let copy = report.copy(&place.set);
+            let why = copy.and_then(|copy| copy.error.as_ref()).map(|why| format!(": {why}")).unwrap_or_default();
+            // It may be whole, and newer than the next one.
+            let is_unreadable = copy.is_some_and(|copy| copy.is_unreadable);
+            ensure!(!is_unreadable, "node {} cannot read its standby copy{why}", place.node);
+            let Some(copy) = copy.filter(|copy| copy.has(volume.metadata().name())) else {
                 problem.get_or_insert(format!("its first standby copy on node {} is not complete{why}", place.node));
                 continue;
             };
@@ -180,14 +188,17 @@ impl Session<'_> {
             let copied = jiff::Timestamp::now().as_second().saturating_sub_unsigned(copy.age_seconds);
             return Ok(Candidate { volumes, place: place.clone(), copy: copy.clone(), copied });
         }
-        bail!(problem.unwrap_or_else(|| "it has no standby copy".to_owned()))
+        bail!(NoCopy(problem.unwrap_or_else(|| "it has no standby copy".to_owned())))
     }
 
-    /// The age of the claim's standby copy, and its node, if a failover could use it.
+    /// The age of the claim's standby copy, and its node, if a failover could use it. Fails if that is unknown.
     pub(super) async fn usable_standby(&self, claim: &str) -> Result<Option<String>> {
         let (stored, nodes) = (self.volume_of(claim).await?, self.nodes().await?);
-        let candidate = self.candidate(PersistentVolume::of(&stored), &nodes).await.ok();
-        Ok(candidate.map(|it| format!("node {} has a standby copy that is {} old", it.place.node, it.age())))
+        match self.candidate(PersistentVolume::of(&stored), &nodes).await {
+            Ok(it) => Ok(Some(format!("node {} has a standby copy that is {} old", it.place.node, it.age()))),
+            Err(error) if error.is::<NoCopy>() => Ok(None),
+            Err(error) => Err(error.context("check whether this would overwrite the standby copy")),
+        }
     }
 
     async fn switch(&self, candidate: &Candidate, nodes: &[Value], cause: Cause) -> Result<()> {

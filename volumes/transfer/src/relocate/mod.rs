@@ -98,8 +98,11 @@ impl<'a> Session<'a> {
         let users = pods::users(&pods, &only);
         let mut homes = Vec::new();
         for other in self.companions(claim, &pods).await? {
-            if let Ok(volume) = self.volume_of(&other).await {
-                homes.push((other, objects::node_of(PersistentVolume::of(&volume), &nodes).to_owned()));
+            match self.volume_of(&other).await {
+                Ok(volume) => homes.push((other, objects::node_of(PersistentVolume::of(&volume), &nodes).to_owned())),
+                Err(error) if error.is::<client::error::Error>() => return Err(error),
+                // The claim has no volume that could be restored.
+                Err(_) => {}
             }
         }
         let target = match node {

@@ -114,7 +114,9 @@ pub fn is_under_way(volume: PersistentVolume<'_>) -> bool {
 
 /// Whether the servers renew the lease of the node with this hostname: it has the volume, and no failover has begun.
 pub fn may_hold_lease(volume: PersistentVolume<'_>, hostname: &str) -> bool {
-    hostname_of(volume) == hostname && of(volume).is_none_or(|state| !state.failover)
+    // A state that does not parse may be that of a failover.
+    let is_idle = volume.metadata().annotations().get(ANNOTATION).is_none();
+    hostname_of(volume) == hostname && (is_idle || of(volume).is_some_and(|state| !state.failover))
 }
 
 /// The patch that undoes the transfer with this ID, unless it is already committed or undone.

@@ -275,13 +275,11 @@ pub fn statuses(host: &Host) -> Result<Vec<CopyStatus>> {
 }
 
 fn status(host: &Host, set: String) -> CopyStatus {
-    // A failover passes over a copy that cannot be read, so one failed read must not decide that.
-    let dir = dir_of(host, &set);
-    let (head, mut error) = match Head::read(&dir).or_else(|_| Head::read(&dir)) {
+    let (head, mut error) = match Head::read(&dir_of(host, &set)) {
         Ok(head) => (head, None),
         Err(error) => (None, Some(format!("{error:#}"))),
     };
-    let sets = SETS.lock();
+    let (sets, is_unreadable) = (SETS.lock(), error.is_some());
     let progress = sets.get(&set);
     error = error.or_else(|| progress?.error.clone());
     // A time in the future is from before the clock was set back, and must not pass for a recent one.
@@ -294,6 +292,7 @@ fn status(host: &Host, set: String) -> CopyStatus {
         error: error.map(|error| error.chars().take(MAX_ERROR_CHARS).collect()),
         renewed_seconds_ago: progress.and_then(|it| it.renewed).map(|time| time.elapsed().as_secs()),
         is_revoked: lease.is_some_and(|lease| ended::check(&set, lease).is_err()),
+        is_unreadable,
         set: set.clone(),
     }
 }
