@@ -90,10 +90,10 @@ pub struct SavedDir {
 
 impl SavedDir {
     /// `file` itself, unless only the data directory has a snapshot of that name.
-    pub fn find(&self, file: PathBuf) -> PathBuf {
-        let scheduled = self.data_dir.as_ref().map(|dir| dir.join(backup::snapshots::FOLDER).join(&file));
-        // A file that cannot be inspected is chosen, so that reading it reports the error.
-        let is_absent = |path: &PathBuf| matches!(util::fs::exists(path), Ok(false));
-        scheduled.filter(|scheduled| is_absent(&file) && !is_absent(scheduled)).unwrap_or(file)
+    pub fn find(&self, file: PathBuf) -> anyhow::Result<PathBuf> {
+        Ok(match self.data_dir.as_ref().map(|dir| dir.join(backup::snapshots::FOLDER).join(&file)) {
+            Some(scheduled) if !util::fs::exists(&file)? && util::fs::exists(&scheduled)? => scheduled,
+            _ => file,
+        })
     }
 }

@@ -159,7 +159,7 @@ async fn serve(
         let Member { layout, machine, .. } = member;
         let images = sharing::start_on_agent(layout, name, has_external_runtime, client.clone(), &mut parts);
         components::start_kubelet(layout, machine, &clients, core.clone(), Some(images), &shutdown, &mut parts)?;
-        components::start_proxy(member.layout, member.machine, &clients, &mut parts);
+        components::start_proxy(member.layout, member.machine, &clients, &mut parts)?;
         components::start_dns(layout, machine, &clients, components::Dns::Served, Some(&core), &mut parts);
         node::network_plugin::start(layout, machine, &args.node, &clients, &mut parts);
         node::ingress::start_agent(member.layout, member.machine, &args.ingress, &clients, &mut parts);

@@ -239,7 +239,7 @@ fn start(
             let core = core.context("the kubelet needs a container runtime")?;
             components::start_kubelet(layout, machine, clients, core, None, shutdown, parts)?;
         }
-        Part::Proxy => components::start_proxy(layout, machine, clients, parts),
+        Part::Proxy => components::start_proxy(layout, machine, clients, parts)?,
         Part::Dns => components::start_dns(layout, machine, clients, Dns::ServedAndAnnounced, None, parts),
     }
     Ok(())

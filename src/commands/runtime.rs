@@ -36,7 +36,8 @@ async fn serve(args: &RuntimeArgs, layout: &Layout) -> Result<()> {
         );
     }
     args.core.registries().check()?;
-    let mtu = args.core.pod_mtu.unwrap_or_else(|| node_network::derived_mtu(Mode::Auto, Ipv4Addr::UNSPECIFIED.into()));
+    let mtu =
+        args.core.pod_mtu.map_or_else(|| node_network::derived_mtu(Mode::Auto, Ipv4Addr::UNSPECIFIED.into()), Ok)?;
     let config = kubelet_runtime::Config { mtu, ..node::components::runtime_config(layout, &args.core) };
     let core = Core::open(config).await.context("open the container runtime")?;
     if let Some(cidr) = &args.pod_cidr {

@@ -21,9 +21,11 @@ pub fn run(action: SnapshotAction) -> Result<()> {
     start_logging()?;
     match action {
         SnapshotAction::Save { file, source } => save(&file, &source),
-        SnapshotAction::Verify { files, dir } => verify(files.into_iter().map(|file| dir.find(file)).collect()),
+        SnapshotAction::Verify { files, dir } => {
+            verify(files.into_iter().map(|file| dir.find(file)).collect::<Result<_>>()?)
+        }
         SnapshotAction::Status { file, dir, format } => {
-            let state = read(&SavedFile { file: dir.find(file.file), ..file })?;
+            let state = read(&SavedFile { file: dir.find(file.file)?, ..file })?;
             print(&if format.is_json() { format!("{:#}", to_json(&state)) } else { describe(&state) })
         }
         SnapshotAction::Restore { file, data_dir, bump_revision, replace_cluster } => {

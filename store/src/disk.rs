@@ -53,7 +53,11 @@ pub struct RealDisk {
 
 impl Disk for RealDisk {
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(path)
+        match DirBuilder::new().recursive(true).mode(0o700).create(path) {
+            // The builder also reports this if it cannot inspect an existing directory.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && fs::metadata(path)?.is_dir() => Ok(()),
+            result => result,
+        }
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
@@ -155,6 +159,11 @@ pub(crate) fn is_dir(path: &Path) -> Result<bool, Error> {
 
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Whether a file could not be opened for lack of descriptors. The disk is intact, so the call may be retried.
+pub(crate) fn lacks_descriptors(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
 mod pages;

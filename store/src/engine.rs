@@ -497,6 +497,8 @@ impl Engine {
                 }
                 Err(Error::NoSpace)
             }
+            // The log is as before, and the next proposal tries again.
+            Err(error) if disk::lacks_descriptors(&error) => Err(io_error("start a log segment")(error)),
             Err(error) => {
                 let error = io_error("start a log segment")(error);
                 self.fail(error.clone());
@@ -592,7 +594,10 @@ impl Engine {
                 Some(Outcome::NoSpace(error)) => {
                     self.writing = Writing::NoSpace;
                     if !std::mem::replace(&mut self.full, true) {
-                        tracing::warn!(%error, "disk full: writes are waiting for space; reads still work");
+                        match disk::is_full(&error) {
+                            true => tracing::warn!(%error, "disk full: writes are waiting for space; reads still work"),
+                            false => tracing::warn!(%error, "log: writes are waiting for a file descriptor"),
+                        }
                     }
                     return Ok(false);
                 }

@@ -20,7 +20,7 @@ use crate::wal::recover::io_error;
 pub enum Outcome {
     /// `stored` has the data of the batch's entries as slices of the log's file, if that is memory-mapped.
     Durable { batch: Vec<Work>, stored: Vec<Bytes> },
-    /// The writer keeps the batch for a retry.
+    /// The disk is full, or a new segment cannot be opened for now. The writer keeps the batch for a retry.
     NoSpace(io::Error),
     /// Nothing may be written after this.
     Failed(Error),
@@ -74,7 +74,9 @@ impl Writer {
         if self.batch.iter().any(Work::needs_disk) {
             match self.write() {
                 Ok(()) => {}
-                Err(error) if disk::is_full(&error) => return Outcome::NoSpace(error),
+                Err(error) if disk::is_full(&error) || disk::lacks_descriptors(&error) => {
+                    return Outcome::NoSpace(error);
+                }
                 Err(error) => return Outcome::Failed(io_error("write the log")(error)),
             }
             // What a failed sync left on disk is unknown, so it is never retried.

@@ -26,6 +26,7 @@ use crate::{Record, Source, ledger, own, pending, plan};
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(900);
 /// Short, because a revocation may be waiting behind the failure.
 const WATCH_RETRY: Duration = Duration::from_millis(500);
+const SAVE_RETRY: Duration = Duration::from_secs(5);
 const USES_FILE: &str = "last-used.json";
 
 /// What `cox access` asks of a server. Servers of different versions exchange these, so only add to them.
@@ -75,6 +76,8 @@ pub struct Service {
     uses: Mutex<BTreeMap<String, i64>>,
     /// Notified when the list or the server's certificates have changed.
     changed: Arc<Notify>,
+    /// Notified when the list could not be saved.
+    unsaved: Notify,
 }
 
 impl Service {
@@ -82,7 +85,8 @@ impl Service {
         // The times are only informative, so a damaged file starts them again.
         let uses = state_file::read(&layout.dir().join(crate::DIR).join(USES_FILE)).ok().flatten().unwrap_or_default();
         let (layout, node, uses) = (layout.clone(), node.to_owned(), Mutex::new(uses));
-        Self { layout, node, kv, gate, revision: Mutex::default(), recorded: Mutex::default(), uses, changed }
+        let unsaved = Notify::new();
+        Self { layout, node, kv, gate, revision: Mutex::default(), recorded: Mutex::default(), uses, changed, unsaved }
     }
 
     /// Call this before `server` listens. On return, it enforces all revocations.
@@ -115,7 +119,8 @@ impl Service {
         parts.keep("access", move |stop| {
             let service = Arc::clone(&running);
             async move {
-                stop.run_until_cancelled(futures::future::join(service.follow(), service.maintain())).await;
+                let work = futures::future::join3(service.follow(), service.maintain(), service.retry_saves());
+                stop.run_until_cancelled(work).await;
                 log_failure(service.save_uses(None).await);
                 Ok(())
             }
@@ -176,10 +181,26 @@ impl Service {
             self.gate.set(Arc::new(Snapshot::new(list)));
             self.changed.notify_one();
         }
+        self.save_list().await;
+        Ok(revision)
+    }
+
+    /// The caller holds `self.revision`.
+    async fn save_list(&self) {
         let (current, path) = (self.gate.current(), self.layout.dir().join(revocation::FILE));
         let save = move || current.list.save(&path).with_context(|| format!("write {}", path.display()));
-        log_failure(tokio::task::spawn_blocking(save).await?);
-        Ok(revision)
+        let saved = tokio::task::spawn_blocking(save).await.unwrap_or_else(|error| Err(error.into()));
+        log_failure(saved.inspect_err(|_| self.unsaved.notify_one()));
+    }
+
+    /// The kubelet and the store enforce the saved list after a restart, so it must not stay behind.
+    async fn retry_saves(&self) {
+        loop {
+            self.unsaved.notified().await;
+            tokio::time::sleep(SAVE_RETRY).await;
+            let _revision = self.revision.lock().await;
+            self.save_list().await;
+        }
     }
 
     async fn follow(&self) {

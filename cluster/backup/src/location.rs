@@ -58,7 +58,7 @@ pub trait Access {
 
 impl Access for Location {
     fn open(&self, s3: &s3::Options) -> Result<Box<dyn Read + Send>> {
-        if self.try_is_folder()? {
+        if self.is_folder()? {
             bail!("it is a folder, not a backup\nhint: `cox backup list {self}` shows the backups in it");
         }
         Ok(match self {
@@ -159,7 +159,8 @@ mod tests {
             ("-", false, "-"),
         ] {
             let location: Location = text.parse().unwrap();
-            assert_eq!((location.is_folder(), location.join("n").to_string()), (is_folder, joined.to_owned()));
+            assert_eq!(location.is_folder().unwrap(), is_folder);
+            assert_eq!(location.join("n").to_string(), joined);
         }
         for text in ["", "s3://", "s3://../k", "s3://a@b/k", "s3://b//k", "s3://b/../k", "gs://b/k"] {
             assert!(text.parse::<Location>().is_err(), "{text}");

@@ -152,7 +152,7 @@ fn attempt(request: &Request<'_>, incremental: Option<&Incremental>, restarts: &
     let cluster = ca.context("pki/ca.crt is not a valid certificate")?;
     let series = Series::new(request.occasion, request.node, &cluster);
     let mut location = request.destination.clone();
-    if location.try_is_folder()? || request.occasion == Occasion::Scheduled {
+    if location.is_folder()? || request.occasion == Occasion::Scheduled {
         if let Location::Path(dir) = &location {
             let created = util::fs::create_dir_all_with_mode(dir, 0o700);
             created.with_context(|| format!("create {}", dir.display()))?;

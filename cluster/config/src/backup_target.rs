@@ -73,13 +73,8 @@ impl Location {
         matches!(self, Self::S3 { .. })
     }
 
-    /// As [`Self::try_is_folder`], but false if the path cannot be inspected.
-    pub fn is_folder(&self) -> bool {
-        self.try_is_folder().unwrap_or(false)
-    }
-
     /// Whether this names a directory or a prefix rather than one backup.
-    pub fn try_is_folder(&self) -> std::io::Result<bool> {
+    pub fn is_folder(&self) -> std::io::Result<bool> {
         Ok(match self {
             Self::Stream => false,
             Self::Path(path) => path.as_os_str().as_encoded_bytes().ends_with(b"/") || util::fs::is_dir(path)?,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -49,8 +48,7 @@ fn paths(main: &Path) -> Result<Vec<PathBuf>> {
         !name.starts_with('.') && (name.ends_with(".yaml") || name.ends_with(".yml"))
     });
     // A dangling link counts as present, so that it is reported.
-    let is_absent = fs::symlink_metadata(main).is_err_and(|error| error.kind() == ErrorKind::NotFound);
-    if !is_absent || main != Path::new(DEFAULT) {
+    if main != Path::new(DEFAULT) || util::fs::symlink_metadata(main)?.is_some() {
         paths.insert(0, main.to_owned());
     }
     Ok(paths)

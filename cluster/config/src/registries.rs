@@ -42,7 +42,8 @@ impl Registries {
 
     /// Refuses the settings that an external runtime would ignore.
     pub fn check_for_external_runtime(&self) -> Result<()> {
-        let subject = match self.settings().file_in_use() {
+        let settings = self.settings();
+        let subject = match settings.file_in_use().map_err(anyhow::Error::msg)? {
             Some(file) => format!("the registries file {} (--private-registry)", file.display()),
             None if self.mirrors_only => "--disable-default-registry-endpoint".to_owned(),
             None => return Ok(()),

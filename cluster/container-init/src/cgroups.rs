@@ -33,13 +33,13 @@ pub fn prepare() -> Result<Limits> {
     let hierarchies = hierarchies(&mounts, &groups);
     // Read first, because the new mounts hide the parent groups.
     let visible = hierarchies.iter().flat_map(|it| it.own.ancestors().filter(|dir| dir.starts_with(it.mount_point)));
-    let with_parents = limits::lowest(&visible.collect::<Vec<_>>());
+    let with_parents = limits::lowest(&visible.collect::<Vec<_>>())?;
     unshare(CloneFlags::CLONE_NEWCGROUP).context("create a cgroup namespace")?;
     for hierarchy in hierarchies.iter().filter(|it| it.own != it.mount_point) {
         mount_own_group(hierarchy).with_context(|| format!("remount {}", hierarchy.mount_point.display()))?;
     }
     // A group that was not found before is visible now.
-    let own = limits::lowest(&hierarchies.iter().map(|it| it.mount_point).collect::<Vec<_>>());
+    let own = limits::lowest(&hierarchies.iter().map(|it| it.mount_point).collect::<Vec<_>>())?;
     let mut limits = Limits {
         cpu_millis: with_parents.cpu_millis.or(own.cpu_millis),
         memory_bytes: with_parents.memory_bytes.or(own.memory_bytes),

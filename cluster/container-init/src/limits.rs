@@ -1,7 +1,7 @@
 //! Reads the limits of the container's cgroup and its parents, on cgroup v1 and v2.
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use kubelet_runtime::node_container::Limits;
 
@@ -14,27 +14,30 @@ const MIN_MILLIS: i64 = 10;
 const MAX_MILLIS: i64 = 1 << 22;
 
 /// The lowest of each limit in these groups' directories.
-pub fn lowest(groups: &[&Path]) -> Limits {
-    let lowest = |limit: fn(&Path) -> Option<i64>| groups.iter().filter_map(|group| limit(group)).min();
-    Limits {
-        cpu_millis: lowest(cpu_millis),
-        memory_bytes: lowest(memory_bytes),
-        pids: lowest(|group| positive(&read(group, "pids.max"))),
-    }
+pub fn lowest(groups: &[&Path]) -> io::Result<Limits> {
+    let lowest = |limit: fn(&Path) -> io::Result<Option<i64>>| -> io::Result<Option<i64>> {
+        let found = groups.iter().map(|group| limit(group)).collect::<io::Result<Vec<_>>>()?;
+        Ok(found.into_iter().flatten().min())
+    };
+    Ok(Limits {
+        cpu_millis: lowest(cpu_millis)?,
+        memory_bytes: lowest(memory_bytes)?,
+        pids: lowest(|group| Ok(positive(&read(group, "pids.max")?)))?,
+    })
 }
 
-fn cpu_millis(group: &Path) -> Option<i64> {
-    let text = ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"].map(|file| read(group, file)).join(" ");
+fn cpu_millis(group: &Path) -> io::Result<Option<i64>> {
+    let text = [read(group, "cpu.max")?, read(group, "cpu.cfs_quota_us")?, read(group, "cpu.cfs_period_us")?].join(" ");
     let mut numbers = text.split_whitespace().map(positive);
-    let (quota, period) = (numbers.next()??, numbers.next()??);
-    Some(quota.saturating_mul(1000) / period)
+    let (quota, period) = (numbers.next().flatten(), numbers.next().flatten());
+    Ok(quota.zip(period).map(|(quota, period)| quota.saturating_mul(1000) / period))
 }
 
-fn memory_bytes(group: &Path) -> Option<i64> {
-    let stat = read(group, "memory.stat");
+fn memory_bytes(group: &Path) -> io::Result<Option<i64>> {
+    let stat = read(group, "memory.stat")?;
     // It includes the parents that the container cannot see.
     let v1 = stat.lines().find_map(|line| positive(line.strip_prefix("hierarchical_memory_limit ")?));
-    v1.or_else(|| positive(&read(group, "memory.max"))).filter(|bytes| *bytes < UNLIMITED_BYTES)
+    Ok(v1.or(positive(&read(group, "memory.max")?)).filter(|bytes| *bytes < UNLIMITED_BYTES))
 }
 
 /// Finds the CPU quota of parents that the container cannot see, in thousandths of a CPU. cgroup v1 does not report
@@ -58,8 +61,9 @@ pub fn probe_quota(root: &Path) -> Option<i64> {
     found
 }
 
-fn read(group: &Path, file: &str) -> String {
-    fs::read_to_string(group.join(file)).unwrap_or_default()
+/// An absent file is empty.
+fn read(group: &Path, file: &str) -> io::Result<String> {
+    Ok(util::fs::read_to_string(group.join(file))?.unwrap_or_default())
 }
 
 /// `None` for `max` and -1, which mean no limit.
@@ -92,7 +96,7 @@ mod tests {
             (vec![v1("25000", "rss 1\nhierarchical_memory_limit 700")], [Some(500), Some(700), None]),
             (vec![v2("150000 100000", "900", "max"), v2("200000 100000", "700", "64")], [1500, 700, 64].map(Some)),
         ] {
-            let limits = lowest(&groups.iter().map(tempfile::TempDir::path).collect::<Vec<_>>());
+            let limits = lowest(&groups.iter().map(tempfile::TempDir::path).collect::<Vec<_>>()).unwrap();
             assert_eq!([limits.cpu_millis, limits.memory_bytes, limits.pids], expected);
         }
     }

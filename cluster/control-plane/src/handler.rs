@@ -56,7 +56,7 @@ async fn handle(
         Request::Members => to_value(members::list(local).await?),
         Request::RemoveMember { id } => members::remove(local, id).await.map(to_value)?,
         Request::NodeName => to_value(&local.machine.name),
-        Request::Backups => to_value(crate::overview::backups(&local.layout, &local.machine.name)),
+        Request::Backups => to_value(crate::overview::backups(&local.layout, &local.machine.name)?),
         Request::Servers => to_value(local.servers().await?),
         Request::KeyStatus => to_value(encryption.status()),
         Request::ExportKeys => to_value(encryption.keyring().file().to_text()),

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use datadir::layout::Layout;
-use datadir::state_file;
 use extension::{Access, Caller, Error, Response};
 use futures::future::join_all;
 use jiff::Timestamp;
@@ -68,7 +67,7 @@ async fn all_backups(local: &LocalServer, servers: Vec<Server>) -> Servers {
 
 async fn backups_of(local: &LocalServer, server: &Server) -> Result<Backups> {
     if server.name == local.machine.name {
-        return Ok(backups(&local.layout, &server.name));
+        return backups(&local.layout, &server.name);
     }
     let client = AdminClient::new(&local.layout)?;
     Ok(client.call_server(server, &Request::Backups).await?)
@@ -91,9 +90,11 @@ struct Entry {
 }
 
 /// The backups of the server `name`, which has this data directory. A missing or damaged file counts as empty.
-pub fn backups(layout: &Layout, name: &str) -> Backups {
-    let scheduled: Scheduled = state_file::read(&layout.scheduled_backups()).ok().flatten().unwrap_or_default();
-    let manual: Vec<Entry> = state_file::read(&layout.manual_backups()).ok().flatten().unwrap_or_default();
+pub fn backups(layout: &Layout, name: &str) -> Result<Backups> {
+    let scheduled = util::fs::read(layout.scheduled_backups())?.unwrap_or_default();
+    let scheduled: Scheduled = serde_json::from_slice(&scheduled).unwrap_or_default();
+    let manual = util::fs::read(layout.manual_backups())?.unwrap_or_default();
+    let manual: Vec<Entry> = serde_json::from_slice(&manual).unwrap_or_default();
     let last = scheduled.last.iter().chain(&manual).map(|entry| entry.time.as_second()).max();
     let incomplete = manual
         .last()
@@ -109,5 +110,5 @@ pub fn backups(layout: &Layout, name: &str) -> Backups {
         }
     }
     let is_failing = scheduled.failure.is_some();
-    Backups { server: name.to_owned(), last, is_failing, incomplete, last_complete, copies }
+    Ok(Backups { server: name.to_owned(), last, is_failing, incomplete, last_complete, copies })
 }

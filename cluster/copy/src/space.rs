@@ -13,9 +13,9 @@ const MAX_READ_BYTES: usize = 16 << 10;
 
 /// Fails unless `bytes` more fit on the disk of `dir`, which need not exist yet.
 pub fn check(dir: &Path, bytes: u64) -> io::Result<()> {
-    // After a failed probe, the next call reports the error or succeeds.
-    let existing = dir.ancestors().find(|path| util::fs::exists(path).unwrap_or(true));
-    let disk = statvfs(existing.unwrap_or(Path::new(".")))?;
+    let mut existing =
+        dir.ancestors().filter_map(|path| util::fs::exists(path).map(|it| it.then_some(path)).transpose());
+    let disk = statvfs(existing.next().transpose()?.unwrap_or(Path::new(".")))?;
     let [size, free] = [disk.blocks(), disk.blocks_available()].map(|it| it.saturating_mul(disk.fragment_size()));
     let reserved = (size / 100 * RESERVED_PERCENT).min(RESERVED_BYTES);
     // A file system without a size, such as ramfs, reports no blocks at all.

@@ -63,8 +63,8 @@ pub fn interfaces() -> Result<Interfaces> {
 }
 
 /// Whether one of this machine's interfaces has the address.
-pub fn is_local(ip: IpAddr) -> bool {
-    interfaces().is_ok_and(|all| all.values().any(|addresses| addresses.contains(&ip)))
+pub fn is_local(ip: IpAddr) -> Result<bool> {
+    Ok(interfaces()?.values().any(|addresses| addresses.contains(&ip)))
 }
 
 /// The interface through which a node reaches the others.
@@ -76,12 +76,7 @@ pub struct Uplink {
 
 /// The interface with the address `ip`. If that is the loopback interface or there is none, as behind NAT, it is the
 /// interface of the default address.
-pub fn uplink(ip: IpAddr) -> Option<Uplink> {
-    try_uplink(ip).ok().flatten()
-}
-
-/// As [`uplink`], but a failure to inspect the machine is an error.
-pub fn try_uplink(ip: IpAddr) -> Result<Option<Uplink>> {
+pub fn uplink(ip: IpAddr) -> Result<Option<Uplink>> {
     let all = interfaces()?;
     let holder = |ip| all.iter().find(|(name, addresses)| *name != "lo" && addresses.contains(&ip));
     let found = match holder(ip) {

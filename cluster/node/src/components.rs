@@ -154,7 +154,7 @@ pub async fn start(
     let client = clients(&format!("system:node:{}", machine.name));
     addons::images::start(layout, &machine.name, machine.has_external_runtime, client, parts).await?;
     start_kubelet(layout, machine, clients, Arc::clone(&core), Some(sharing), shutdown, parts)?;
-    start_proxy(layout, machine, clients, parts);
+    start_proxy(layout, machine, clients, parts)?;
     crate::network_plugin::start(layout, machine, args, clients, parts);
     if !machine.disabled.contains(&Addon::Dns) {
         start_dns(layout, machine, clients, Dns::ServedAndAnnounced, Some(&core), parts);
@@ -218,17 +218,19 @@ pub fn start_kubelet(
 pub static DOWN_ENDPOINTS: LazyLock<Sender<Arc<DownEndpoints>>> = LazyLock::new(Sender::default);
 
 /// Starts the service proxy.
-pub fn start_proxy(layout: &Layout, machine: &Machine, clients: &Clients, parts: &mut Parts) {
+pub fn start_proxy(layout: &Layout, machine: &Machine, clients: &Clients, parts: &mut Parts) -> Result<()> {
     let mut config = kube_proxy::Config::new(layout.cluster_id(), machine.name.clone(), machine.ip);
     config.pod_cidrs = machine.network.cluster_cidr.to_vec();
     config.service_cidrs = machine.network.service_cidr.to_vec();
     config.node_ips = machine.ips();
     // Behind NAT, packets for the external address arrive with the node's own.
-    config.node_ips.extend(machine.external_ip.filter(|ip| !machine.ips().contains(ip) && host::netif::is_local(*ip)));
+    if let Some(ip) = machine.external_ip.filter(|ip| !machine.ips().contains(ip)) {
+        config.node_ips.extend(host::netif::is_local(ip)?.then_some(ip));
+    }
     config.relay_ipv6 = machine.relays_ipv6();
     config.ipv6_clients = crate::network_policy::IPV6_CLIENTS.clone();
     config.manage_node_network = machine.routes_pods;
-    let uplink = machine.plugin.replaces_network().then(|| host::netif::uplink(machine.ip)).flatten();
+    let uplink = if machine.plugin.replaces_network() { host::netif::uplink(machine.ip)? } else { None };
     config.uplink = uplink.map(|uplink| uplink.name);
     config.wireguard_key_file = wireguard_key_file(layout, machine);
     config.addresses = machine.proxy_addresses;
@@ -238,8 +240,7 @@ pub fn start_proxy(layout: &Layout, machine: &Machine, clients: &Clients, parts:
     config.demand = machine.demand.clone();
     config.down_endpoints = DOWN_ENDPOINTS.clone();
     config.first_sync = crate::start_report::FIRST_SYNC.clone();
-    // A server does not need the file, but it does no harm there.
-    config.snapshot_file = layout.is_agent().unwrap_or(true).then(|| layout.dir().join("run/services.json"));
+    config.snapshot_file = layout.is_agent()?.then(|| layout.dir().join("run/services.json"));
     config.node_client = Some(kube_proxy::NodeClient(clients(&format!("system:node:{}", machine.name))));
     crate::firewall::start(layout, machine, clients, config.problems.clone(), parts);
     if !machine.routes_pods {
@@ -251,9 +252,10 @@ pub fn start_proxy(layout: &Layout, machine: &Machine, clients: &Clients, parts:
     if machine.disabled.contains(&Addon::Proxy) {
         config.first_sync.cancel();
         parts.keep("Pod network", move |stop| pod_network_only(config.clone(), clients("system:kube-proxy"), stop));
-        return;
+        return Ok(());
     }
     parts.keep("proxy", move |stop| kube_proxy::run(config.clone(), clients("system:kube-proxy"), stop));
+    Ok(())
 }
 
 /// Leaves Services to another proxy, and keeps the Pod network unless another plugin does.

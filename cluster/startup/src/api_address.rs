@@ -29,9 +29,9 @@ pub fn destination(address: IpAddr, machine: &Machine) -> Result<SocketAddr> {
     let is_of_family = |ip: &IpAddr| ip.is_ipv4() == address.is_ipv4();
     let ip = if bound.is_unspecified() && (bound.is_ipv6() || address.is_ipv4()) {
         // Behind NAT, the node's address is on no link.
-        match machine.ips().into_iter().find(|ip| is_of_family(ip) && host::netif::is_local(*ip)) {
-            Some(ip) => ip,
-            None => address_survey::subnet(address)?.ip,
+        match machine.ips().into_iter().find(is_of_family) {
+            Some(ip) if host::netif::is_local(ip)? => ip,
+            _ => address_survey::subnet(address)?.ip,
         }
     } else if is_of_family(&bound) && !bound.is_loopback() {
         bound

@@ -118,7 +118,7 @@ impl Machine {
                         self.ip
                     );
                 };
-                self.move_to(ip, is_dual);
+                self.move_to(ip, is_dual)?;
             }
             if has_ipv6 && !self.listen.is_explicit && netif::has_ipv6() {
                 self.listen.bind_address = Ipv6Addr::UNSPECIFIED.into();
@@ -136,12 +136,13 @@ impl Machine {
         Ok(())
     }
 
-    fn move_to(&mut self, ip: IpAddr, keeps_other: bool) {
+    fn move_to(&mut self, ip: IpAddr, keeps_other: bool) -> Result<()> {
         // The tunnel's overhead depends on the family.
-        if self.pod_network.mtu == node_network::derived_mtu(self.pod_network.mode, self.ip) {
-            self.pod_network.mtu = node_network::derived_mtu(self.pod_network.mode, ip);
+        if self.pod_network.mtu == node_network::derived_mtu(self.pod_network.mode, self.ip)? {
+            self.pod_network.mtu = node_network::derived_mtu(self.pod_network.mode, ip)?;
         }
         self.secondary_ip = Some(std::mem::replace(&mut self.ip, ip)).filter(|_| keeps_other);
+        Ok(())
     }
 
     /// The node's addresses, the primary one first.

@@ -60,20 +60,13 @@ fn is_usable(ip: &IpAddr) -> bool {
 /// The settings of the Pod network on the node with the address `ip`.
 pub fn settings(args: &NodeArgs, ip: IpAddr) -> Result<Settings> {
     let mode = config::rules::pod_network_mode(args)?;
-    let mtu = match args.core.pod_mtu {
-        Some(mtu) => mtu,
-        None => mtu_over(netif::try_uplink(ip)?, mode, ip),
-    };
+    let mtu = args.core.pod_mtu.map_or_else(|| derived_mtu(mode, ip), Ok)?;
     Ok(Settings { mode, mtu, external: args.tunnel_external_ip, ..Settings::default() })
 }
 
 /// The Pod MTU that fits the uplink of the node with the address `ip`.
-pub fn derived_mtu(mode: Mode, ip: IpAddr) -> u32 {
-    mtu_over(netif::uplink(ip), mode, ip)
-}
-
-fn mtu_over(uplink: Option<netif::Uplink>, mode: Mode, ip: IpAddr) -> u32 {
-    mtu::pod_mtu(uplink.map_or(mtu::ETHERNET, |uplink| uplink.mtu), mode, ip)
+pub fn derived_mtu(mode: Mode, ip: IpAddr) -> Result<u32> {
+    Ok(mtu::pod_mtu(netif::uplink(ip)?.map_or(mtu::ETHERNET, |uplink| uplink.mtu), mode, ip))
 }
 
 #[cfg(test)]

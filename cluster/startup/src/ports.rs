@@ -138,7 +138,7 @@ pub fn locate(args: &NodeArgs, network: ClusterNetwork) -> Result<NodeAddress> {
         machine.set_network(network)?;
     }
     let kubelet_port = reachable(&machine, ControlPlane::None)?.first().map_or(KUBELET_PORT, |(port, _)| *port);
-    Ok(NodeAddress { ip: machine.ip, is_local: host::netif::is_local(machine.ip), kubelet_port })
+    Ok(NodeAddress { ip: machine.ip, is_local: host::netif::is_local(machine.ip)?, kubelet_port })
 }
 
 fn needed(machine: &Machine, control_plane: ControlPlane) -> Result<Vec<Port>> {

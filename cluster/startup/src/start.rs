@@ -198,7 +198,7 @@ pub fn forget_lost_address(record: &Record, resolved: &mut Resolved) {
 /// Whether the first of `ips` is on an interface, or `None` if the interfaces cannot be listed.
 fn is_local(ips: &str) -> Option<bool> {
     let Ok(ip) = ips.split(',').next().unwrap_or_default().trim().parse::<IpAddr>() else { return Some(false) };
-    Some(host::netif::interfaces().ok()?.values().any(|addresses| addresses.contains(&ip)))
+    host::netif::is_local(ip).ok()
 }
 
 /// Checks that the settings say whom to join. An agent that has joined falls back on the servers that it knows.

@@ -1,6 +1,5 @@
 //! Decides where an image is pulled from: the mirrors of the flags and of the registries file, then its registry.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use outbound::{Url, is_loopback};
@@ -23,15 +22,20 @@ pub struct RegistrySettings {
 
 impl RegistrySettings {
     /// The file that a pull would read now.
-    pub fn file_in_use(&self) -> Option<&Path> {
+    ///
+    /// # Errors
+    /// It is unknown whether the file exists.
+    pub fn file_in_use(&self) -> Result<Option<&Path>, String> {
+        let Some(path) = self.file.as_deref() else { return Ok(None) };
         // A dangling link counts as present, so that it is reported.
-        let is_absent = |path: &Path| path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound);
-        self.file.as_deref().filter(|path| self.file_is_required || !is_absent(path))
+        let is_used = self.file_is_required
+            || util::fs::symlink_metadata(path).map_err(|error| format!("cannot {error}"))?.is_some();
+        Ok(is_used.then_some(path))
     }
 
     /// Parses the file in use. Without one, the result is empty.
     pub fn read(&self) -> Result<RegistriesFile, String> {
-        self.file_in_use().map_or_else(|| Ok(RegistriesFile::default()), RegistriesFile::read)
+        self.file_in_use()?.map_or_else(|| Ok(RegistriesFile::default()), RegistriesFile::read)
     }
 
     /// The paths of the file, if there is one, and of the certificates and keys that it names.
@@ -41,7 +45,7 @@ impl RegistrySettings {
     pub fn files(&self) -> Result<Vec<PathBuf>, String> {
         let sections = self.read()?.configs.into_values().filter_map(|config| config.tls);
         let named = sections.flat_map(|tls| [tls.ca_file, tls.cert_file, tls.key_file]).flatten();
-        Ok(named.chain(self.file_in_use().map(Path::to_owned)).collect())
+        Ok(named.chain(self.file_in_use()?.map(Path::to_owned)).collect())
     }
 
     /// Checks the file and the certificates that it names.
@@ -49,7 +53,7 @@ impl RegistrySettings {
     /// # Errors
     /// One of them cannot be read or is invalid.
     pub fn check(&self) -> Result<(), String> {
-        let Some(path) = self.file_in_use() else { return Ok(()) };
+        let Some(path) = self.file_in_use()? else { return Ok(()) };
         for (host, config) in RegistriesFile::read(path)?.configs {
             if let Some(Err(error)) = config.tls.as_ref().map(tls::client_config) {
                 return Err(format!("cannot use the registries file {}: configs of {host:?}: {error}", path.display()));

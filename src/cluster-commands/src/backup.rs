@@ -219,7 +219,7 @@ fn list(args: &ListArgs) -> Result<()> {
         None => {
             let layout = open(&args.dir.data_dir, "list")?;
             // A machine that has lost its keys may still have its backups.
-            if !layout.is_ours()? && !backup::default_folder(&layout).try_is_folder()? {
+            if !layout.is_ours()? && !backup::default_folder(&layout).is_folder()? {
                 crate::session::require_node(&layout, "backup list")?;
             }
             own_backups(&layout, &args.s3)?
@@ -286,8 +286,11 @@ fn own_backups(layout: &Layout, flags: &S3Args) -> Result<Listing> {
         Err(error) => listing.extend([Err(error)]),
     }
     for folder in destination.into_iter().chain([backup::default_folder(layout)]) {
-        if !matches!(&folder, Location::Path(dir) if matches!(util::fs::exists(dir), Ok(false))) {
-            listing = listing.with(&folder, &s3);
+        let exists = if let Location::Path(dir) = &folder { util::fs::exists(dir) } else { Ok(true) };
+        match exists {
+            Ok(true) => listing = listing.with(&folder, &s3),
+            Ok(false) => {}
+            Err(error) => listing.extend([Err(error.into())]),
         }
     }
     Ok(listing)
@@ -313,8 +316,8 @@ fn restore(args: &RestoreArgs) -> Result<()> {
     for aside in &restored.replaced {
         print(&format!("the replaced files are in {}; delete it when the cluster works", aside.display()))?;
     }
-    if !restored.images.is_empty() {
-        print(&format!("loaded {}", save::listing(&restored.images)))?;
+    if let Some(images) = restored.images.as_ref().ok().filter(|images| !images.is_empty()) {
+        print(&format!("loaded {}", save::listing(images)))?;
     }
     restored.notes.iter().for_each(|text| note(&format!("note: {text}")));
     let place = place(&layout);
@@ -326,7 +329,8 @@ fn restore(args: &RestoreArgs) -> Result<()> {
              --detach --server https://ADDRESS:PORT\n  on other servers:  cox member rejoin --server \
              https://ADDRESS:PORT"
         ),
-    })
+    })?;
+    restored.images.map(drop)
 }
 
 /// The layout of a data directory that the caller may read.

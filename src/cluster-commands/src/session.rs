@@ -41,6 +41,14 @@ impl Session {
         self.client.call(&self.url, request).await.map_err(|error| self.explain(error))
     }
 
+    /// Reads a record that may not exist. A server without the endpoint has none.
+    pub async fn record<T: DeserializeOwned>(&self, request: &Request) -> Result<Option<T>> {
+        match self.client.call::<Option<T>>(&self.url, request).await {
+            Err(CallError::Unsupported) => Ok(None),
+            result => Ok(result?),
+        }
+    }
+
     /// Describes a failed request to this machine's server.
     pub fn explain(&self, error: CallError) -> anyhow::Error {
         match error {

@@ -81,6 +81,8 @@ pub struct Log {
     last_index: u64,
     /// A file of zeros that another thread made ahead, whole and unused.
     prepared: Option<PathBuf>,
+    /// A segment whose start failed, but which may have its final name.
+    abandoned: Option<PathBuf>,
     /// Random; every segment's salt derives from it.
     seed: u64,
     /// Bytes of the active segment that were written when the disk last gave memory back.
@@ -178,6 +180,14 @@ impl Log {
     /// Writes the gathered group. It may be tried again after a failure.
     pub fn write(&mut self) -> io::Result<()> {
         self.begun = Instant::now();
+        // It would no longer continue the active segment, so it must not come back after a power cut.
+        if let Some(path) = &self.abandoned {
+            match self.disk.remove(path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => self.disk.sync_dir(&self.dir)?,
+            }
+            self.abandoned = None;
+        }
         self.active.write()?;
         self.times.write.observe_duration(self.begun.elapsed());
         Ok(())
@@ -256,7 +266,9 @@ impl Log {
         };
         let first =
             FirstRecords { identity: &self.identity, hard_state: &self.hard_state, last_index: self.last_index };
+        self.abandoned = Some(self.dir.join(segment::file_name(number)));
         let next = start_segment(&*self.disk, &self.dir, file, header, first)?;
+        self.abandoned = None;
         let old = std::mem::replace(&mut self.active, next);
         self.rested = 0;
         let bytes = old.used() as u64;
@@ -294,8 +306,7 @@ fn start_segment(
     active.write()?;
     active.sync()?;
     disk.rename(&dir.join(NEXT), &active.path)?;
-    // After a failure the log may go on in the segment before, which this one would then no longer continue.
-    disk.sync_dir(dir).inspect_err(|_| drop(disk.remove(&active.path)))?;
+    disk.sync_dir(dir)?;
     Ok(active)
 }
 

@@ -60,8 +60,8 @@ pub struct Restored {
     pub manifest: Manifest,
     /// The directories that hold what was replaced.
     pub replaced: Vec<PathBuf>,
-    /// The images that were loaded into this node's store.
-    pub images: Vec<String>,
+    /// The images that were loaded into this node's store. After an error, all else has been restored.
+    pub images: Result<Vec<String>>,
     /// What the user should know or do.
     pub notes: Vec<String>,
 }
@@ -124,7 +124,7 @@ pub fn restore(request: &Request<'_>) -> Result<Restored> {
             let has_config = fs::exists(layout.dir().join(RESTORED_CONFIG)).unwrap_or(true);
             notes.extend(has_config.then(|| dropped::GENERAL_NOTE.to_owned()));
             notes.extend(left_out(&journal.manifest));
-            let images = load_images(&layout, &mut notes);
+            let images = load_images(&layout);
             return Ok(Restored { manifest: journal.manifest, replaced, images, notes });
         }
     }
@@ -192,7 +192,7 @@ pub fn restore(request: &Request<'_>) -> Result<Restored> {
     // Even a commit that reports an error may have taken effect.
     staging.keep();
     let replaced = Journal::commit(&layout, source, manifest.clone(), old)?.apply(&layout)?;
-    let images = load_images(&layout, &mut notes);
+    let images = load_images(&layout);
     Ok(Restored { manifest, replaced, images, notes })
 }
 
@@ -217,12 +217,14 @@ fn extract(request: &Request<'_>, staging: &Staging) -> Result<(Contents, usize)
     Ok((contents, lost_attributes))
 }
 
-/// A failure is only noted, because the cluster has been restored.
-fn load_images(layout: &Layout, notes: &mut Vec<String>) -> Vec<String> {
-    images::load(layout).unwrap_or_else(|error| {
-        let (why, dir) = (client::error::message(&*error), layout.dir().join(images::FOLDER));
-        notes.push(format!("the images are NOT loaded: {why}; run `cox image load` on the files in {}", dir.display()));
-        Vec::new()
+fn load_images(layout: &Layout) -> Result<Vec<String>> {
+    images::load(layout).map_err(|error| {
+        anyhow::anyhow!(
+            "the cluster was restored, but its images are not loaded: {}\nhint: run `cox image load` on the files \
+             in {}",
+            client::error::message(&*error),
+            layout.dir().join(images::FOLDER).display()
+        )
     })
 }
 

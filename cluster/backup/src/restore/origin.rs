@@ -36,7 +36,7 @@ enum Place {
 impl Origin {
     /// `at` selects the last snapshot up to that time, and needs a repository.
     pub fn open(source: &Source<'_>, at: Option<Timestamp>) -> Result<Self> {
-        let is_repository = || match source.file.try_is_folder()? {
+        let is_repository = || match source.file.is_folder()? {
             true => repository::exists(source.file, source.s3),
             // Credentials may allow only the one object. If that is missing too, opening it reports the error.
             false => Ok(source.file.is_s3() && repository::exists(source.file, source.s3).unwrap_or(false)),

@@ -59,10 +59,14 @@ fn credentials(options: &Options, env: Environment<'_>) -> Result<Credentials> {
         (None, None) => {}
         _ => bail!("only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY is set"),
     }
-    // Reading it reports any other error.
-    let may_exist = |path: &PathBuf| util::fs::exists(path).unwrap_or(true);
-    let in_home = || env("HOME").map(|home| Path::new(&home).join(".aws/credentials")).filter(may_exist);
-    match env("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(in_home) {
+    let file = match (env("AWS_SHARED_CREDENTIALS_FILE"), env("HOME")) {
+        (None, Some(home)) => {
+            let path = Path::new(&home).join(".aws/credentials");
+            util::fs::exists(&path)?.then_some(path)
+        }
+        (named, _) => named.map(PathBuf::from),
+    };
+    match file {
         Some(path) => from_file(&path, &profile),
         None => bail!(
             "no S3 credentials were found\nhint: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a \

@@ -36,7 +36,8 @@ async fn gather(start: &Start, machine: &Machine, address: IpAddr, peers: &[IpAd
     }
     let subnet = survey::subnet(address)?;
     let is_current = api_address::saved(&start.layout)?.is_some_and(|saved| saved.ip() == address);
-    let peers: Vec<IpAddr> = peers.iter().copied().filter(|peer| !host::netif::is_local(*peer)).collect();
+    let own: Vec<IpAddr> = host::netif::interfaces()?.into_values().flatten().collect();
+    let peers: Vec<IpAddr> = peers.iter().copied().filter(|peer| !own.contains(peer)).collect();
     let near: Vec<IpAddr> = peers.iter().copied().filter(|peer| subnet.network.contains(peer)).collect();
     let (owner, direct) =
         tokio::try_join!(survey::owner(&subnet, address), survey::exchange(&subnet, subnet.ip, &near))?;

@@ -49,20 +49,17 @@ pub async fn check(start: &Start, peers: &[std::net::IpAddr]) -> Vec<Finding> {
     if start.mode != Mode::Agent && !machine.disabled.contains(&Addon::Apps) {
         findings.extend(plan::apps::judge(&defaults::for_apps()));
     }
-    let presence =
-        start.layout.running().and_then(|pid| Ok((pid, util::fs::exists(start.layout.pki().join("ca.crt"))?)));
-    let (running, is_member) = match presence {
-        Ok(presence) => presence,
-        Err(error) => return [findings, vec![Finding::refusal("data-dir", &error.into())]].concat(),
-    };
     let (facts, server, api_address) = tokio::join!(
-        network::gather(start, &machine, running, is_member),
+        network::gather(start, &machine),
         network::server(start),
         api_address::check(start, &machine, peers)
     );
     let clock = plan::clock::Facts { is_synchronized: clock::is_synchronized(), ..clock_facts(&start.layout) };
     findings.extend(plan::clock::judge(&clock, server.as_ref().and_then(|server| server.clock_offset)));
-    findings.extend(plan::network::judge(&facts, &start.command()));
+    match facts {
+        Ok(facts) => findings.extend(plan::network::judge(&facts, &start.command())),
+        Err(error) => findings.push(Finding::refusal("network", &error)),
+    }
     if machine.routes_pods && start.mode != Mode::Up {
         findings.push(plan::tunnel::judge(&tunnel_facts(&machine)));
     }

@@ -22,15 +22,15 @@ use crate::settings::Start;
 
 const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub async fn gather(start: &Start, machine: &Machine, running: Option<i32>, is_member: bool) -> Facts {
-    let has_etcd = start.has_etcd_flag || ExternalEtcd::saved(&start.layout).is_ok_and(|saved| saved.is_some());
+pub async fn gather(start: &Start, machine: &Machine) -> anyhow::Result<Facts> {
+    let has_etcd = start.has_etcd_flag || ExternalEtcd::saved(&start.layout)?.is_some();
     let control_plane = match start.mode {
         Mode::Agent => ControlPlane::None,
         Mode::Server if !has_etcd => ControlPlane::ApiAndPeers,
         Mode::Server | Mode::Up => ControlPlane::Api,
     };
     let membership = match start.mode {
-        _ if is_member => Membership::Member,
+        _ if util::fs::exists(start.layout.pki().join("ca.crt"))? => Membership::Member,
         Mode::Agent => Membership::Joining,
         _ if start.server.is_some() => Membership::Joining,
         _ => Membership::Founding,
@@ -43,25 +43,21 @@ pub async fn gather(start: &Start, machine: &Machine, running: Option<i32>, is_m
         server.error = result.err().map(|error| error.to_string());
     };
     join_all(resolver.servers.iter_mut().flatten().map(test)).await;
-    let (mode, pod_mtu) = (machine.pod_network.mode, machine.pod_network.mtu);
-    Facts {
+    let (pod, fitting) = (machine.pod_network.mtu, derived_mtu(machine.pod_network.mode, machine.ip)?);
+    Ok(Facts {
         mode: start.mode,
         membership,
         node_ip: machine.ip,
-        is_local: netif::is_local(machine.ip),
-        running,
+        is_local: netif::is_local(machine.ip)?,
+        running: start.layout.running()?,
         ports: ports::survey(machine, control_plane),
         cluster: machine.network.clone(),
         range_flags: start.network.ranges.clone(),
         host_networks: host_networks(machine.ip).await,
         firewall: firewall(machine, control_plane),
-        mtu: netif::uplink(machine.ip).map(|uplink| Mtu {
-            uplink,
-            pod: pod_mtu,
-            fitting: derived_mtu(mode, machine.ip),
-        }),
+        mtu: netif::uplink(machine.ip)?.map(|uplink| Mtu { uplink, pod, fitting }),
         resolver,
-    }
+    })
 }
 
 fn firewall(machine: &Machine, control_plane: ControlPlane) -> anyhow::Result<Firewall> {

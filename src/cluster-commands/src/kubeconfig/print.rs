@@ -69,7 +69,7 @@ fn check_ready(layout: &Layout) -> Result<bool> {
     netns::enter(layout)?;
     // Until the server has rewritten the file, it may name an earlier address, which does not respond.
     let named = authority(&server_url(layout)?)?;
-    let is_local = named.host().trim_matches(['[', ']']).parse().is_ok_and(host::netif::is_local);
+    let is_local = named.host().trim_matches(['[', ']']).parse().map_or(Ok(false), host::netif::is_local)?;
     let address = if is_local { named } else { authority(&loopback_url(&named))? };
     let kubeconfig = std::fs::read_to_string(layout.kubeconfig()).context("read the server's kubeconfig")?;
     session::run(Box::pin(async {

@@ -87,16 +87,17 @@ pub fn run(args: &RotateArgs) -> Result<()> {
 }
 
 /// What `cox status` reports: a rotation that has not finished.
-pub(crate) async fn problem(session: &Session) -> Option<String> {
-    let record = send(session, Action::Read).await.ok()??;
+pub(crate) async fn problem(session: &Session) -> Result<Option<String>> {
+    let request = Request::CaRotation { action: Action::Read };
+    let Some(record) = session.record::<Record>(&request).await? else { return Ok(None) };
     let state = match record.phase {
-        Phase::Complete => match lagging::find(session, &record, &[], STATUS_TIMEOUT).await {
-            Ok(lagging) => format!("the old CA is still trusted on {}", lagging?.names),
-            Err(error) => return session::unreadable("the CA rotation", &error),
+        Phase::Complete => match lagging::find(session, &record, &[], STATUS_TIMEOUT).await? {
+            Some(lagging) => format!("the old CA is still trusted on {}", lagging.names),
+            None => return Ok(None),
         },
         phase => phase.to_string(),
     };
-    Some(format!("the CA rotation has not finished ({state}); run `cox certificates rotate-ca --resume`"))
+    Ok(Some(format!("the CA rotation has not finished ({state}); run `cox certificates rotate-ca --resume`")))
 }
 
 async fn send(session: &Session, action: Action) -> Result<Option<Record>> {

@@ -31,17 +31,18 @@ pub fn run(action: SecretsAction) -> Result<()> {
 }
 
 /// What `cox status` reports: a rotation that has not finished, or that this server has missed.
-pub async fn problem(session: &Session) -> Option<String> {
-    let rotation: Rotation = session.call::<Option<Rotation>>(&Request::Rotation).await.ok()??;
+pub async fn problem(session: &Session) -> Result<Option<String>> {
+    let Some(rotation) = session.record::<Rotation>(&Request::Rotation).await? else { return Ok(None) };
     if rotation.phase != Phase::Complete {
-        return Some(unfinished(&rotation));
+        return Ok(Some(unfinished(&rotation)));
     }
-    if plan::can_decrypt(&session.call(&Request::KeyStatus).await.ok()?, &rotation.key) {
-        return None;
+    if plan::can_decrypt(&session.call(&Request::KeyStatus).await?, &rotation.key) {
+        return Ok(None);
     }
-    let counts: BTreeMap<String, usize> = session.call(&Request::CountSecrets).await.ok()?;
-    let (key, count) = counts.get_key_value(&rotation.key)?;
-    Some(format!("this server lacks encryption key {key} and cannot read {count} Secrets; see `cox secrets status`"))
+    let counts: BTreeMap<String, usize> = session.call(&Request::CountSecrets).await?;
+    Ok(counts.get_key_value(&rotation.key).map(|(key, count)| {
+        format!("this server lacks encryption key {key} and cannot read {count} Secrets; see `cox secrets status`")
+    }))
 }
 
 fn unfinished(rotation: &Rotation) -> String {

@@ -44,6 +44,12 @@ pub async fn observe(layout: &Layout) -> Group {
         crate::rotate_ca::problem(&session)
     );
     let failure = quorum.as_ref().err().and_then(|error| unreadable("the quorum", error));
+    let unknown = |what: &str, error: anyhow::Error| {
+        let message = client::error::message(&*error);
+        Some(format!("cannot check {what}: {}", message.lines().next().unwrap_or_default()))
+    };
+    let rotation = rotation.unwrap_or_else(|error| unknown("the encryption keys", error));
+    let ca_rotation = ca_rotation.unwrap_or_else(|error| unknown("the CA rotation", error));
     Group { revocations, quorum: quorum.ok(), rotation, ca_rotation, failure }
 }
 
