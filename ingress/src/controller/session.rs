@@ -32,6 +32,8 @@ pub(super) struct Shared {
     pub planner: SharedPlanner,
     /// Set while this process leads.
     pub leader: Mutex<Option<Queues>>,
+    /// Cancelled once the plan has the Gateways. A leader without them would delete what they own.
+    has_gateways: CancellationToken,
 }
 
 impl Shared {
@@ -49,7 +51,8 @@ pub(super) async fn run(config: &Config, unserved: &Arc<Notify>, stop: &Cancella
     if stop.run_until_cancelled(watches.synced()).await.is_none() {
         return Ok(());
     }
-    let shared = Arc::new(Shared { watches, planner: SharedPlanner::default(), leader: Mutex::default() });
+    let (planner, has_gateways) = (SharedPlanner::default(), CancellationToken::new());
+    let shared = Arc::new(Shared { watches, planner, leader: Mutex::default(), has_gateways });
     let table = SharedTable::default();
     config.traffic.follow(&table);
     let mut ports = Ports::new(config, &table, shared.watches.node.clone(), &session)?;
@@ -77,6 +80,7 @@ pub(super) async fn run(config: &Config, unserved: &Arc<Notify>, stop: &Cancella
     };
     let lead = async {
         let Some(server) = config.server.clone() else { return };
+        let Some(()) = session.run_until_cancelled(shared.has_gateways.cancelled()).await else { return };
         let (shared, session) = (Arc::clone(&shared), session.clone());
         // In a task of its own, so that no plan delays the renewal of the Lease.
         let task = client::spawn(async move { leader::run(&server, &shared, &session).await });
@@ -153,6 +157,7 @@ fn apply(shared: &Shared, table: &SharedTable) {
     let old_ports = planner.ports();
     let was_empty = planner.is_empty();
     let may_be_slow = planner.has_gateways() || gateway_inputs.as_ref().is_some_and(|it| !it.objects.is_empty());
+    let has_gateways = gateway_inputs.is_some();
     if let Some(inputs) = gateway_inputs {
         planner.set_gateway_inputs(inputs);
     }
@@ -171,6 +176,9 @@ fn apply(shared: &Shared, table: &SharedTable) {
     let check_state = changes.state || changes.exposed || was_empty != planner.is_empty();
     let check_state = check_state || update.gateways || old_ports != planner.ports();
     drop(planner);
+    if has_gateways {
+        shared.has_gateways.cancel();
+    }
     if let Some(new) = update.table.take() {
         table.store(Arc::new(new));
     }

@@ -320,8 +320,8 @@ impl<'a> Enforcer<'a> {
         } else {
             self.watches.refusal().map(|refusal| {
                 format!(
-                    "cannot enforce NetworkPolicies on node {node}: {refusal}; hint: upgrade all servers, and keep \
-                     the ClusterRoleBinding cox:node-network-policy"
+                    "cannot enforce NetworkPolicies on node {node}: {refusal}; hint: keep the \
+                     ClusterRoleBinding cox:node-network-policy"
                 )
             })
         };
@@ -360,8 +360,6 @@ impl<'a> Enforcer<'a> {
                 return None;
             }
             _ if self.watches.has_all_policies() => {}
-            // Waiting would not help.
-            Listed::Refused => return Some(Ok(())),
             Listed::Unavailable if request.origin == Origin::Static => return Some(Ok(())),
             // After a reboot there are no rules, so even a Pod that has run here before would not be isolated.
             _ => return None,

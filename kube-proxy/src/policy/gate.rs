@@ -22,7 +22,6 @@ use super::Config;
 use super::cluster::Cluster;
 use super::model::Pod;
 use super::objects::{self, NetworkPolicy, Object};
-use super::watches::is_refusal;
 
 /// Each of the kubelet's Pod workers waits for its own request, so this is rarely reached.
 const QUEUE: usize = 256;
@@ -75,9 +74,7 @@ impl Snapshot {
 #[derive(Debug)]
 pub enum Listed {
     Policies(Snapshot),
-    /// The node may not read policies, as before any server is upgraded. The enforcer reports that.
-    Refused,
-    /// The API server did not respond in time. A [new](Origin::New) Pod never gets this far then.
+    /// The list failed, or came too late. A [new](Origin::New) Pod never gets this far then.
     Unavailable,
 }
 
@@ -174,7 +171,6 @@ impl Shared {
         if origin != Origin::New {
             return Ok(match timeout(OFFLINE_TIMEOUT, self.list(namespace)).await {
                 Ok(Ok(snapshot)) => Listed::Policies(snapshot),
-                Ok(Err(error)) if is_refusal(&error) => Listed::Refused,
                 _ => Listed::Unavailable,
             });
         }
@@ -184,7 +180,6 @@ impl Shared {
             loop {
                 match self.list(namespace).await {
                     Ok(snapshot) => return Listed::Policies(snapshot),
-                    Err(error) if is_refusal(&error) => return Listed::Refused,
                     Err(error) => failure = error.to_string(),
                 }
                 tokio::time::sleep(backoff.wait()).await;

@@ -213,6 +213,6 @@ async fn diagnose(client: Client, path: String) -> Watched {
 }
 
 /// Whether the node lacks the permission, or the server the resource. Retrying does not help then.
-pub fn is_refusal(error: &client::Error) -> bool {
+fn is_refusal(error: &client::Error) -> bool {
     matches!(error, client::Error::Api(status) if matches!(status.code, 403 | 404))
 }

@@ -376,8 +376,13 @@ impl<'a> Run<'a> {
             self.storage.save().await?;
             // The hooks may need the release's namespaces and kinds.
             for object in plan.objects.iter().filter(|object| object.key.rank() == 0) {
-                if self.objects.live(&object.key, &object.version).await.is_ok_and(|live| live.is_none()) {
-                    self.apply_one(plan, object, mode).await?;
+                match self.objects.live(&object.key, &object.version).await {
+                    Ok(None) => drop(self.apply_one(plan, object, mode).await?),
+                    Err(error) if crate::error::fault(&error) == Fault::Environment => {
+                        let cause = crate::error::message(&error);
+                        return Err(Error::environment(format!("read {}: {cause}", object.title)));
+                    }
+                    _ => {}
                 }
             }
             self.step = Step::PreHooks;

@@ -223,8 +223,8 @@ pub(super) async fn remove_addresses(client: &Client) -> Result<()> {
 pub(in crate::controller) async fn remove_class(client: &Client) -> Result<()> {
     let (objects, path) = (Objects::new(client.clone()), class_path("v1"));
     // Most clusters do not have the kind.
-    let class = objects.get(&path).await;
-    if class.is_ok_and(|class| GatewayClass::of(&class).spec().controller_name() == CONTROLLER) {
+    let class = objects.get_opt(&path).await.context("read GatewayClass cox")?;
+    if class.is_some_and(|class| GatewayClass::of(&class).spec().controller_name() == CONTROLLER) {
         objects.delete(&path).await.context("delete GatewayClass cox")?;
     }
     Ok(())

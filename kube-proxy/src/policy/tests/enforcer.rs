@@ -61,8 +61,6 @@ async fn after_a_reboot_only_a_static_pod_starts_before_the_policies_are_known()
     let cases = [
         (Origin::Recreated, Listed::Unavailable, None),
         (Origin::Static, Listed::Unavailable, Some(Ok(()))),
-        (Origin::Recreated, Listed::Refused, Some(Ok(()))),
-        (Origin::New, Listed::Refused, Some(Ok(()))),
         (Origin::New, Listed::Policies(Snapshot::default()), Some(Ok(()))),
     ];
     for (origin, listed, expected) in cases {
