@@ -198,7 +198,7 @@ fn save(servers: &Servers, mut line: Line, args: &SaveArgs) -> Result<u8> {
     };
     use_stream(&mut line);
     let (mut call, server) = (call(line)?, servers.choose(None)?);
-    let path = if args.file.is_folder() { path.join(generated_name(&server, args)) } else { path.clone() };
+    let path = if args.file.is_folder()? { path.join(generated_name(&server, args)) } else { path.clone() };
     // The target of a link is replaced, not the link.
     let path = path.canonicalize().unwrap_or(path);
     let failed = || format!("cannot write {}", path.display());
