@@ -17,6 +17,8 @@ pub const EXPECTED_CAS_VARIABLE: &str = "COX_EXPECTED_CAS";
 pub const BEFORE_RESTORE_VARIABLE: &str = "COX_VERIFY_BEFORE_RESTORE";
 /// The value of [`BEFORE_RESTORE_VARIABLE`] with which the backup may be of another cluster than the machine's.
 pub const ANY_CLUSTER: &str = "any";
+/// The exit code of a `cox backup restore` that has restored the cluster, but could not load its images.
+pub const EXIT_WITHOUT_IMAGES: u8 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {

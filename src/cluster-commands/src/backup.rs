@@ -330,7 +330,11 @@ fn restore(args: &RestoreArgs) -> Result<()> {
              https://ADDRESS:PORT"
         ),
     })?;
-    restored.images.map(drop)
+    if let Err(error) = restored.images {
+        note(&format!("error: {error:#}"));
+        std::process::exit(config::backup_target::EXIT_WITHOUT_IMAGES.into());
+    }
+    Ok(())
 }
 
 /// The layout of a data directory that the caller may read.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use config::backup_target::{ANY_CLUSTER, BEFORE_RESTORE_VARIABLE, EXPECTED_CAS_VARIABLE};
+use config::backup_target::{ANY_CLUSTER, BEFORE_RESTORE_VARIABLE, EXIT_WITHOUT_IMAGES, EXPECTED_CAS_VARIABLE};
 use config::mode::Mode;
 
 use super::{Call, Input, Servers};
@@ -44,7 +44,7 @@ impl Servers {
             prepare(&mut hosts[0], request, &cas).map_err(|error| anyhow!("{error:#}\nno server was stopped"))?;
         // An agent that the file promotes has no store yet, and nothing here would start it again.
         let stops = |host: &&Host| host.facts.service.is_some() && host.facts.role != Some(Role::Agent);
-        each(hosts.iter().filter(stops), |host| {
+        let images = each(hosts.iter().filter(stops), |host| {
             step(host, "stopping");
             systemctl(host, "stop")
         })
@@ -57,7 +57,7 @@ impl Servers {
             say(
                 "Next, run `cox cluster apply`. It starts the server, and points the agents and your kubeconfig at it.",
             );
-            return Ok(());
+            return images;
         }
         each(&mut hosts[..1], |host| {
             step(&*host, "starting");
@@ -74,7 +74,7 @@ impl Servers {
             })?;
         }
         say("the cluster runs from the backup");
-        Ok(())
+        images
     }
 
     /// Connects to the servers, locks them, and checks that the restore can end with all of them.
@@ -152,15 +152,19 @@ fn systemctl(host: &Host, verb: &str) -> Result<()> {
     done.map(drop).map_err(|error| anyhow!("cannot {verb} the service: {error:#}{}", health::journal(host, 0)))
 }
 
-fn restore_on(host: &Host, call: &Call) -> Result<()> {
+/// The inner result is that of loading the images, whose failure must not keep the servers stopped.
+fn restore_on(host: &Host, call: &Call) -> Result<Result<()>> {
     step(host, "restoring");
     let mut output = Vec::new();
     let code = call.run(host, Some(&mut output)).with_context(|| host.to_string())?;
     // The second paragraph has the next steps for a person on that machine.
     let text = String::from_utf8_lossy(&output);
     text.lines().take_while(|line| !line.is_empty()).for_each(|line| step(host, &call.localize(line)));
+    if code == EXIT_WITHOUT_IMAGES {
+        return Ok(Err(anyhow!("the backup's images are not loaded on {host}; see its error above")));
+    }
     ensure!(code == 0, "the restore failed on {host}");
-    Ok(())
+    Ok(Ok(()))
 }
 
 fn rejoin(host: &Host, url: &str) -> Result<()> {
