@@ -122,7 +122,7 @@ fn fill(source: &File, volume: &File) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
     use std::os::unix::fs::PermissionsExt as _;
 

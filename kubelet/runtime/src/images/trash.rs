@@ -51,9 +51,9 @@ mod tests {
         let add = || store.add_layer([0_u8; 1024].as_slice(), &[], None, &store.hold()?);
         let chain_id = add()?.chain_id;
         fs::remove_file(store.layer_path(&chain_id).join("size"))?;
-        assert!(!store.has_layer(&chain_id).unwrap());
+        assert!(!store.has_layer(&chain_id)?);
         add()?;
-        assert!(store.has_layer(&chain_id).unwrap());
+        assert!(store.has_layer(&chain_id)?);
         Ok(())
     }
 }

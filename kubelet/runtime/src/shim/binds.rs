@@ -97,7 +97,7 @@ fn file_mount_point(root: &File, path: &Path) -> io::Result<OwnedFd> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
     use serde_json::{Value, json};
 

@@ -212,7 +212,7 @@ pub fn attach_at(tree: &OwnedFd, target: &OwnedFd) -> nix::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
     use super::*;
 

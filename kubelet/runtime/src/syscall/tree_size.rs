@@ -85,7 +85,7 @@ pub fn usage(root: &Path) -> (u64, u64) {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
     use nix::mount::{MsFlags, mount};
     use nix::sched::{CloneFlags, unshare};
 

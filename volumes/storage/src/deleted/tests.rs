@@ -1,6 +1,6 @@
 //! Deleted volumes on a real directory, also as a power cut leaves them.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use super::*;
 

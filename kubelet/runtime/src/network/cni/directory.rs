@@ -237,7 +237,7 @@ pub fn main_plugin(directory: &Path) -> io::Result<Option<MainPlugin>> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
     use std::fs;
 
     use serde_json::json;
