@@ -105,7 +105,7 @@ pub struct Unused {
 pub struct Listing {
     /// A claim's volumes are in the order of their deletion.
     pub volumes: Vec<Unused>,
-    /// The nodes that did not respond, and may hold more.
+    /// The nodes that did not respond with their data, and may hold more. The cause follows a name, if it is known.
     pub unreachable: Vec<String>,
     /// The nodes whose version cannot list their data.
     pub outdated: Vec<String>,

@@ -9,12 +9,13 @@ use extension::Error;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::Method;
+use kube::ResourceExt as _;
 use serde::de::IgnoredAny;
 use tokio::time::{Instant, sleep, timeout_at};
 use volume_api::{Erased, State, Unused};
 
 use super::Session;
-use super::survey::CONCURRENT_REQUESTS;
+use super::survey::{CONCURRENT_REQUESTS, Survey};
 use crate::deleted::{kubelet, plan};
 
 /// The API server gives a route 60 s.
@@ -25,7 +26,8 @@ impl Session<'_> {
     /// Erases the deleted volumes of the claim `name`, or the volume `name`, or all if that is empty.
     pub(super) async fn erase(&self, name: &str) -> Result<Erased, Error> {
         let scope = self.authorize(self.on_claims("delete"), self.on_claims("delete")).await?;
-        let listing = self.survey().await?.listing;
+        let Survey { listing, nodes, storage } = self.survey().await?;
+        let responds = |name: &String| storage.contains_key(name) || nodes.iter().all(|node| node.name_any() != *name);
         let mut chosen = listing.volumes;
         chosen.retain(|Unused { state, record, .. }| {
             // An undo is given up only by name.
@@ -37,7 +39,7 @@ impl Session<'_> {
         let deadline = Instant::now() + TIMEOUT;
         let mut requests: Vec<BoxFuture<'_, Result<()>>> = Vec::new();
         for unused in &chosen {
-            let erase = timeout_at(deadline, self.erase_one(unused, !listing.unreachable.contains(&unused.node)));
+            let erase = timeout_at(deadline, self.erase_one(unused, responds(&unused.node)));
             requests.push(Box::pin(async { erase.await.ok().context("it is not done yet; run the command again")? }));
         }
         let all: BoxFuture<'_, Vec<Result<()>>> =

@@ -65,7 +65,7 @@ impl Session<'_> {
         // A volume that is created or deleted while the nodes respond must neither seem orphaned nor be missed.
         let (nodes, before) = (self.nodes().await?, self.volumes_by_name().await?);
         let deadline = Instant::now() + TIMEOUT;
-        let mut requests: Vec<BoxFuture<'_, Option<Option<Inventory>>>> = Vec::new();
+        let mut requests: Vec<BoxFuture<'_, Result<Option<Inventory>, String>>> = Vec::new();
         for node in &nodes {
             requests.push(self.inventory(node, deadline).boxed());
         }
@@ -77,10 +77,7 @@ impl Session<'_> {
         let places = states.flat_map(|it| it.place.into_iter().chain(it.earlier).chain(it.obsolete));
         let standbys: BTreeSet<String> = places.map(|place| format!("{}/{}", standby::DIRECTORY, place.set)).collect();
         for (node, inventory) in nodes.iter().zip(inventories) {
-            let Some(inventory) = inventory else {
-                listing.unreachable.push(node.name_any());
-                continue;
-            };
+            let Ok(inventory) = inventory.map_err(|described| listing.unreachable.push(described)) else { continue };
             listing.outdated.extend(inventory.is_none().then(|| node.name_any()));
             let mut inventory = inventory.unwrap_or_default();
             inventory.paths.retain(|path| !standbys.contains(path));
@@ -102,11 +99,18 @@ impl Session<'_> {
         Ok(Survey { listing, nodes, storage })
     }
 
-    /// `None` if the node does not respond, and `Some(None)` if it is too old to have deleted volumes.
-    async fn inventory(&self, node: &Node, deadline: Instant) -> Option<Option<Inventory>> {
-        let name = is_ready(node).then(|| node.name_any())?;
+    /// `None` if the node is too old to have deleted volumes. The error is an entry of [`Listing::unreachable`].
+    async fn inventory(&self, node: &Node, deadline: Instant) -> Result<Option<Inventory>, String> {
+        let name = node.name_any();
+        if !is_ready(node) {
+            return Err(name);
+        }
         let response = timeout_at(deadline, kubelet::ask(self.client, Method::GET, &name, "unused/list")).await;
-        response.ok()?.ok()
+        response.map_err(|_| name.clone())?.map_err(|error| {
+            // Only the innermost cause, because the others may name a volume of another namespace.
+            let message = client::error::message(&*error);
+            format!("{name} ({})", message.rsplit(": ").next().unwrap_or_default())
+        })
     }
 
     /// Fills in the sizes that nodes report in time.
