@@ -175,6 +175,17 @@ impl Copies<'_> {
         Ok(())
     }
 
+    /// Where the volume's data was last set aside on this node, if that is still there.
+    pub fn last_aside(&self) -> Result<Option<PathBuf>> {
+        for entry in util::fs::list(&self.host.storage)?.into_iter().rev() {
+            let path = entry.path.join(self.volume);
+            if entry.name.as_encoded_bytes().starts_with(b"replaced-") && util::fs::exists(&path)? {
+                return Ok(Some(path));
+            }
+        }
+        Ok(None)
+    }
+
     fn move_aside(&self) -> Result<Option<PathBuf>> {
         // An empty directory is not worth keeping.
         if !self.exists()? || fs::remove_dir(self.path()).is_ok() {

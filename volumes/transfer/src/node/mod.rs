@@ -217,7 +217,11 @@ fn run(copies: &Copies<'_>, request: &Request, channel: &Channel, input: &Channe
         }
         "discard" => {
             (copies.host.fault_point)("volume discarding");
-            let aside = copies.discard(has("aside"))?.map(|path| path.display().to_string());
+            let aside = match copies.discard(has("aside"))? {
+                None if has("earlier") => copies.last_aside()?,
+                aside => aside,
+            };
+            let aside = aside.map(|path| path.display().to_string());
             Ok(json!(Changed { aside, ..Changed::default() }))
         }
         other => bail!("this node does not know the operation {other:?}; upgrade cox on it"),

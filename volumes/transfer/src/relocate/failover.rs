@@ -300,8 +300,10 @@ impl Session<'_> {
                 self.announce(volume, node, true).await?;
                 self.kubelets.call::<Changed>(node, "mark", &query).await?;
                 self.kubelets.call::<Changed>(home, "keep", &query).await?;
-                let discarded: Changed = self.kubelets.call(node, "discard", &query).await?;
-                discarded.aside.map(|path| aside.set(path));
+                // After a failed attempt, the transfer's clean-up has set the data aside without recording where.
+                let discarded: Changed = self.kubelets.call(node, "discard", &query.with("earlier", &true)).await?;
+                let known = state_of(volume).unwrap_or_default().former;
+                discarded.aside.filter(|path| known.iter().all(|it| it.path != *path)).map(|path| aside.set(path));
             }
             let record = |now: PersistentVolume<'_>| {
                 let mut state = state_of(now).unwrap_or_default();
