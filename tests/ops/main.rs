@@ -1,6 +1,6 @@
 //! End-to-end tests of the commands for operators: members and quorum, key rotation, certificates and kubeconfigs.
 
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod access;
 mod allocations;
