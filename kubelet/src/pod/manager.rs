@@ -66,6 +66,8 @@ pub struct Manager {
     manifests: Manifests,
     /// The static Pods that were started and whose manifests are still so, by UID: these have mirrors.
     statics: BTreeMap<String, Pod>,
+    /// Mirrors whose source is incomplete, by UID. Their Pods may still appear in it.
+    unmatched: BTreeMap<String, Pod>,
     /// The API was listed once: what it does not have is gone.
     synced: bool,
     /// The removal of leftovers has been started.
@@ -90,6 +92,7 @@ impl Manager {
             listed: BTreeSet::new(),
             arrivals: Vec::new(),
             statics: BTreeMap::new(),
+            unmatched: BTreeMap::new(),
             synced: false,
             has_swept: false,
             ending: false,
@@ -186,6 +189,7 @@ impl Manager {
             Event::Init => {
                 self.listed.clear();
                 self.arrivals.clear();
+                self.unmatched.clear();
             }
             Event::InitApply(pod) => {
                 self.listed.insert(spec::uid(&pod).to_owned());
@@ -254,6 +258,13 @@ impl Manager {
 
     /// A static Pod's mirror came or went: its worker writes the status there.
     fn mirror(&mut self, mirror: &Pod, there: bool) {
+        self.unmatched.remove(spec::uid(mirror));
+        let from = spec::annotation(mirror, spec::CONFIG_SOURCE);
+        let is_unsure = self.manifests.incomplete().any(|source| from == Some(source.name()));
+        if there && is_unsure && !spec::is_deleting(mirror) && self.static_named(mirror).is_none() {
+            self.unmatched.insert(spec::uid(mirror).to_owned(), mirror.clone());
+            return;
+        }
         let is_new = self.agent.mirrors.seen(mirror, there);
         let uid = spec::annotation(mirror, spec::CONFIG_MIRROR).filter(|uid| self.statics.contains_key(*uid));
         let Some(entry) = uid.and_then(|uid| self.agent.pods.get(uid)) else {
@@ -537,6 +548,7 @@ impl Manager {
             stays
         });
         self.start_statics();
+        std::mem::take(&mut self.unmatched).values().for_each(|mirror| self.mirror(mirror, true));
         self.end_orphans();
     }
 
