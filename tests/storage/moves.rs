@@ -347,6 +347,14 @@ fn two_claims_move_together_past_a_firewall_and_a_deleted_one_returns_from_a_sch
     cluster.wait_output("deploy/app", "cat /capped/note", "kept\n");
     assert_eq!(shell(&cluster.storage(2), "ls"), "");
 
+    // Without a Pod, only the Deployment shows that the claims belong together.
+    cluster.kubectl.kubectl(&["scale", "deploy/app", "--replicas=0"]).unwrap();
+    cluster.kubectl.wait(&["pods"], "the Pods to go", |list| list["items"] == json!([])).unwrap();
+    cluster.cox("volume move data m1", true, &["moved claim data", "moved claim capped"]);
+    cluster.cox("volume move capped m3", true, &["moved claim data", "moved claim capped"]);
+    cluster.kubectl.kubectl(&["scale", "deploy/app", "--replicas=2"]).unwrap();
+    cluster.wait_output("deploy/app", "cat /capped/note", "kept\n");
+
     // Once the claim is gone, later backups lack it, and retention spares the last one that has it.
     let data = cluster.machines.machine(1).data();
     let record = || Ok(serde_json::from_slice::<Value>(&fs::read(data.join("run/backups-scheduled.json"))?)?);

@@ -58,7 +58,9 @@ impl Session<'_> {
     pub async fn move_claim(&self, claim: &str, node: &str) -> Result<()> {
         self.volume_of(claim).await?;
         let (pods, mut volumes) = (self.pods().await?, Vec::new());
-        let claims = self.companions(claim, &pods).await?;
+        let has_pod = !pods::users(&pods, &[claim.to_owned()]).is_empty();
+        let future = if has_pod { None } else { Some(self.future_pods(claim).await?) };
+        let claims = self.companions(claim, future.as_ref().unwrap_or(&pods)).await?;
         for claim in &claims {
             volumes.push(self.settled_volume_of(claim).await?);
         }

@@ -1,10 +1,11 @@
 //! Decides, without IO, whether Pods can follow their volume to a node.
 
-use json::Value;
+use json::{Value, json};
 use semantics::selectors::{missing_label, select_nodes};
 use semantics::taints::untolerated;
 use views::VolumePhase;
-use views::core::v1::{Node, NodeSelector, PersistentVolume, Pod};
+use views::apps::v1::StatefulSet;
+use views::core::v1::{Node, NodeSelector, PersistentVolume, PersistentVolumeClaim, Pod};
 
 use crate::objects;
 
@@ -59,10 +60,23 @@ pub fn companions(claim: &str, pods: &[Value], is_local: &dyn Fn(&str) -> bool) 
     found
 }
 
+/// The volumes of the Pod that a Deployment or StatefulSet would create, as a Pod for [`companions`]. Of a
+/// StatefulSet's members, it is the one that has `claim`.
+pub fn future_pod(workload: &Value, claim: &str) -> Value {
+    let set = StatefulSet::of(workload);
+    let prefix =
+        |template: PersistentVolumeClaim<'_>| format!("{}-{}-", template.metadata().name(), set.metadata().name());
+    let prefixes: Vec<String> = set.spec().volume_claim_templates().iter().map(prefix).collect();
+    let ordinal = prefixes.iter().find_map(|prefix| claim.strip_prefix(prefix)?.parse::<u32>().ok());
+    let own = ordinal.into_iter().flat_map(|ordinal| prefixes.iter().map(move |prefix| format!("{prefix}{ordinal}")));
+    let shared = objects::claims(Pod::of(set.spec().template().json())).map(str::to_owned);
+    let volumes: Vec<Value> =
+        own.chain(shared).map(|name| json!({"persistentVolumeClaim": {"claimName": name}})).collect();
+    json!({"spec": {"volumes": volumes}})
+}
+
 #[cfg(test)]
 mod tests {
-    use json::json;
-
     use super::*;
 
     #[test]
@@ -128,5 +142,20 @@ mod tests {
             pod("Succeeded", ["data", "dump"]),
         ];
         assert_eq!(companions("data", &pods, &|claim| claim != "nfs"), ["data", "wal", "logs"]);
+    }
+
+    #[test]
+    fn the_claims_of_an_app_without_a_pod_move_together() {
+        let workload = |templates: &[&str], claims: &[&str]| {
+            let templates = Vec::from_iter(templates.iter().map(|name| json!({"metadata": {"name": *name}})));
+            let volumes = Vec::from_iter(claims.iter().map(|it| json!({"persistentVolumeClaim": {"claimName": *it}})));
+            json!({"metadata": {"name": "db"},
+                "spec": {"volumeClaimTemplates": templates, "template": {"spec": {"volumes": volumes}}}})
+        };
+        let workloads = [workload(&["data", "wal"], &[]), workload(&[], &["files", "cache"])];
+        for expected in [&["wal-db-1", "data-db-1"][..], &["cache", "files"], &["data-db-old"]] {
+            let pods = Vec::from_iter(workloads.iter().map(|workload| future_pod(workload, expected[0])));
+            assert_eq!(companions(expected[0], &pods, &|_| true), expected);
+        }
     }
 }

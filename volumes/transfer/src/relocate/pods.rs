@@ -58,6 +58,22 @@ impl Session<'_> {
         self.api.list(&format!("/api/v1/namespaces/{}/pods", self.namespace)).await.context("list the Pods")
     }
 
+    /// Stands in for the Pods of an app that is scaled to zero, or whose Pod is being replaced.
+    pub(super) async fn future_pods(&self, claim: &str) -> Result<Vec<Value>> {
+        let mut pods = Vec::new();
+        for kind in ["deployments", "statefulsets"] {
+            let workloads = match self.api.list(&format!("/apis/apps/v1/namespaces/{}/{kind}", self.namespace)).await {
+                Err(error) if has_code(&error, 403) => {
+                    self.warn(format!("you may not list {kind}, so an app's other claims may stay on their node"));
+                    continue;
+                }
+                listed => listed.with_context(|| format!("list the {kind}"))?,
+            };
+            pods.extend(workloads.iter().map(|workload| plan::future_pod(workload, claim)));
+        }
+        Ok(pods)
+    }
+
     /// Fails unless each running Pod would come back on `target`.
     pub(super) async fn require_replaceable(&self, pods: &[Pod<'_>], target: Node<'_>) -> Result<()> {
         let (node, volumes) = (target.metadata().name(), self.volumes().await?);
