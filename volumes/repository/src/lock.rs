@@ -72,7 +72,9 @@ impl Holder {
     pub fn write(&self, backend: &Backend, cipher: &Cipher) -> Result<String> {
         let content = cipher.encrypt_json(self, false)?;
         let name = format!("{DIRECTORY}/{}", hash(&content).to_hex().as_str());
-        backend.store().write(&name, content.into()).context("write a lock").map(|()| name)
+        // A write can fail after the file has appeared.
+        backend.store().write(&name, content.into()).inspect_err(|_| remove(backend, &name)).context("write a lock")?;
+        Ok(name)
     }
 }
 
@@ -162,7 +164,8 @@ impl LockFile {
         // The write may have taken so long that the old lock expired first.
         self.backend.require_lock()?;
         self.backend.set_lock_expiry(Some(expires));
-        self.backend.store().remove(&old)
+        remove(&self.backend, &old);
+        Ok(())
     }
 }
 
@@ -173,9 +176,14 @@ impl Drop for Lock {
             drop(thread.join());
             self.file.backend.set_lock_expiry(None);
         }
-        if let Err(error) = self.file.backend.store().remove(&self.file.name.lock()) {
-            tracing::warn!("failed to remove the lock of a repository: {error:#}");
-        }
+        remove(&self.file.backend, &self.file.name.lock());
+    }
+}
+
+/// Tries twice, because the lock of a server that goes on running would block its own backups until it is stale.
+fn remove(backend: &Backend, name: &str) {
+    if let Err(error) = backend.store().remove(name).or_else(|_| backend.store().remove(name)) {
+        tracing::warn!("failed to remove the lock of a repository: {error:#}");
     }
 }
 
