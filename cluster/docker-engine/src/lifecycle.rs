@@ -26,6 +26,10 @@ pub fn resume(layout: &Layout, node: Registries, progress: &Progress) {
     std::thread::spawn(move || {
         for (attempt, delay) in START_DELAYS.into_iter().enumerate() {
             std::thread::sleep(Duration::from_secs(delay));
+            // The first look may have failed, and an engine that was never enabled has no directory for the lock.
+            if matches!(files.enabled(), Ok(None)) {
+                return;
+            }
             // It may have been disabled while this waited for the lock.
             let start =
                 |_lock| files.enabled()?.map_or(Ok(()), |enabled| process::ensure(&files, &enabled.over(node.clone())));
