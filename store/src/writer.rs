@@ -20,7 +20,7 @@ use crate::wal::recover::io_error;
 pub enum Outcome {
     /// `stored` has the data of the batch's entries as slices of the log's file, if that is memory-mapped.
     Durable { batch: Vec<Work>, stored: Vec<Bytes> },
-    /// The disk is full, or a new segment cannot be opened for now. The writer keeps the batch for a retry.
+    /// The disk is full, or no file descriptor is free for a new segment. The writer keeps the batch for a retry.
     NoSpace(io::Error),
     /// Nothing may be written after this.
     Failed(Error),

@@ -153,7 +153,7 @@ pub(super) async fn plan_claim(
     let own = live.map_or("", |live| live.spec().volume_name());
     let is_terminating = live.is_some_and(|live| live.metadata().is_terminating());
     let history = from_history(client, subject.clone(), to).await;
-    let Some(Listing { volumes, is_older_cluster, .. }) = kept else {
+    let Some(Listing { volumes, unreachable, is_older_cluster, .. }) = kept else {
         return match volume {
             Some(_) => {
                 Err(subject.refuse("its volumes cannot be listed", "check your rights, and the servers' version"))
@@ -181,6 +181,9 @@ pub(super) async fn plan_claim(
         is_interrupted: !is_bound && find(own).is_some(),
     };
     let Some(volume) = volume.or(choose(facts)).map(str::to_owned) else {
+        if !is_bound && !has_change && !unreachable.is_empty() {
+            return Err(subject.missing(own, &unreachable));
+        }
         let mut plan = history?;
         plan.notes
             .extend(newest.map(|it| format!("the files of an earlier claim of this name are kept: --volume {it}")));

@@ -34,7 +34,10 @@ impl Draft {
         // The backup holds the cluster's keys, so a file that someone else created is never used.
         match Replace::private(Temporary::Exclusive(partial.clone()), Durability::FileAndDirectory).stage(&target) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                bail!("another process is writing {}", partial.display())
+                bail!(
+                    "another process is writing {}, or has left it\nhint: delete it if no backup runs",
+                    partial.display()
+                )
             }
             other => Ok(Self::Named(other?)),
         }
