@@ -19,7 +19,11 @@ const SPACING: Duration = Duration::from_millis(150);
 const VOLUMES: &str = "3 volumes";
 const RETENTION: usize = 2;
 
-pub const SAVE: Operation<Node> = Operation { calls: &["backup *"], per_round: 24, spacing: SPACING, run: save };
+/// If the removal of a failed draft fails too, the next command asks the user to delete it.
+const DRAFT_REMOVAL: &str = "!* remove /backup-#.partial";
+
+pub const SAVE: Operation<Node> =
+    Operation { calls: &[DRAFT_REMOVAL, "backup *"], per_round: 24, spacing: SPACING, run: save };
 const COLLECT: Operation<Node> = Operation {
     calls: &["backup * /repository*", "server * storage*", "server * *kubelet/pods*"],
     per_round: 24,
@@ -82,7 +86,7 @@ fn schedule(node: &mut Node, faults: &Faults<'_>) -> Result<()> {
         wait_for("a complete backup", TIMEOUT, || Ok(last_complete()?.filter(|last| Some(last) != before.as_ref())))
     };
     restart("@every 1s")?;
-    faults.during(|| (0..=RETENTION).try_for_each(|_| wait_for_backup().map(drop)))?;
+    faults.outlast(|| (0..=RETENTION).try_for_each(|_| wait_for_backup().map(drop)))?;
     let last = wait_for_backup()?;
     restart("off")?;
     let mut kept = 0;

@@ -43,10 +43,8 @@ fn clean_up(node: &mut Node, faults: &Faults<'_>) -> Result<()> {
     let name = format!("spare:{}", node.serial);
     let spare = Image::named(&format!("docker.io/library/{name}")).busybox()?.file("/spare", name.as_bytes(), 0o644);
     faults.repeat(&mut node.site.command(&format!("image load {}", node.archive(&spare)?))?)?;
-    faults.during(|| {
-        node.run_once(pod("spare", &name, "test -e /spare"))?;
-        node.run_built()
-    })?;
+    faults.outlast(|| node.run_once(pod("spare", &name, "test -e /spare")))?;
+    faults.outlast(|| node.run_built())?;
     let is_listed = || anyhow::Ok(node.site.cox("image list")?.contains("spare"));
     wait_for("the Pod's container to be removed", TIMEOUT, || {
         Ok((!node.site.shell(1, "cat runtime/containers/*/state.json")?.contains(&name)).then_some(()))
@@ -66,7 +64,8 @@ fn delete_and_undo(node: &mut Node, faults: &Faults<'_>) -> Result<()> {
         node.fill_claim(&name, class)?;
         faults.during(|| node.site.cox(&format!("delete pvc {name}")).and_then(|_| node.wait_volume_gone(&name)))?;
         let mut undo = node.site.command(&format!("undo pvc/{name}"))?;
-        if !faults.attempt(&mut undo)? && node.site.kubectl.get(&["pvc", &name]).is_err() {
+        let is_bound = || node.site.kubectl.get(&["pvc", &name]).is_ok_and(|it| it["status"]["phase"] == "Bound");
+        if !faults.attempt(&mut undo)? && !is_bound() {
             run(&mut undo)?;
         }
         faults.during(|| node.in_claim(&name, &format!("grep -x {name} /v/kept && rm /v/kept || exit 1")))?;
@@ -86,16 +85,16 @@ fn change_folders(node: &mut Node, faults: &Faults<'_>) -> Result<()> {
     };
     let wait = |kind: &str, is_present: bool| {
         let holds = |list: &Value| list["items"].to_string().contains(&name) == is_present;
-        kubectl.wait(&[kind], "the change of the folder", holds).map(drop)
+        faults.outlast(|| kubectl.wait(&[kind], "the change of the folder", holds)).map(drop)
     };
+    let more = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+    let both = format!(r#"{{"apiVersion": "v1", "kind": "List", "items": [{ADD_ON}, {more}]}}"#);
     faults.during(|| {
         put("kubelet/manifests/more.json", &pod(&name, IMAGE, "exec sleep 1000").to_string())?;
-        let more = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
-        put(
-            "manifests/add-on.json",
-            &format!(r#"{{"apiVersion": "v1", "kind": "List", "items": [{ADD_ON}, {more}]}}"#),
-        )?;
-        wait("pods", true).and_then(|()| wait("configmaps", true))?;
+        put("manifests/add-on.json", &both)?;
+        wait("pods", true).and_then(|()| wait("configmaps", true))
+    })?;
+    faults.during(|| {
         fs::remove_file(node.path("kubelet/manifests/more.json"))?;
         put("manifests/add-on.json", ADD_ON)?;
         wait("pods", false).and_then(|()| wait("configmaps", false))
@@ -118,8 +117,15 @@ fn outlast_longer_faults(node: &mut Node) -> Result<()> {
 #[test]
 #[ignore = "needs root, 1 node, e2fsprogs, registry, skopeo"]
 fn a_node_survives_a_sample_of_failed_calls() -> Result<()> {
+    let at_restart = [
+        "* opendir runtime/containers",
+        "* opendir runtime/sandboxes",
+        "* open runtime/*/state.json",
+        "* open docker/enabled.json",
+        "* stat kubelet/manifests",
+    ];
     let operations: [(_, &[&str]); 5] = [
-        (&RESTART, &["* opendir runtime/containers", "* opendir runtime/sandboxes", "* open runtime/*/state.json"]),
+        (&RESTART, &at_restart),
         (&UNDO, &["* stat storage/*"]),
         (&FOLDERS, &["* opendir *manifests"]),
         (&crate::backups::SAVE, &["* stat storage/*"]),

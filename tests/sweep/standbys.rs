@@ -104,16 +104,16 @@ fn move_both(cluster: &mut Cluster, faults: &Faults<'_>) -> Result<()> {
 /// Updates the standby before and after a restart of its node, which reads its log.
 fn update(cluster: &mut Cluster, faults: &Faults<'_>) -> Result<()> {
     let (site, standby) = (&cluster.site, cluster.other(&GUARDED)?);
-    let checksum = faults.during(|| {
+    faults.during(|| {
         cluster.write_sample(&GUARDED)?;
-        site.wait_copied(&GUARDED)?;
-        site.stop_cox(standby)?;
-        site.start_cox(standby)?;
-        let checksum = cluster.write_sample(&GUARDED)?;
-        site.wait_copied(&GUARDED).map(|_| checksum)
+        faults.outlast(|| site.wait_copied(&GUARDED))
     })?;
+    site.stop_cox(standby)?;
+    faults.outlast(|| site.start_cox(standby))?;
+    let checksum = faults.during(|| cluster.write_sample(&GUARDED))?;
+    faults.outlast(|| site.wait_copied(&GUARDED))?;
     wait_for("the standby to have the file", TIMEOUT, || {
-        let found = site.shell(standby, "find storage -name sample -exec sh -c 'md5sum <$0' {} ';'")?;
+        let found = site.shell(standby, "for file in storage/.standby/*/files/*; do md5sum <$file; done")?;
         Ok(found.contains(&checksum).then_some(()))
     })
 }
@@ -128,13 +128,11 @@ fn fail_over(cluster: &mut Cluster, faults: &Faults<'_>) -> Result<()> {
     let (site, home, checksum) = (&cluster.site, cluster.site.home_of(&GUARDED)?, cluster.write_sample(&GUARDED)?);
     let standby = site.wait_copied(&GUARDED)?;
     site.machines.unplug(home)?;
-    let former = faults.during(|| {
-        site.wait_writing(&GUARDED, standby.node)?;
-        site.log(&GUARDED).wait_for_commit(&node(standby.node), now()? + TIMERS.as_secs_f64())?;
-        site.log(&GUARDED).history()?;
-        site.machines.plug(home)?;
-        site.wait_former(&GUARDED, home)
-    })?;
+    faults.outlast(|| site.wait_writing(&GUARDED, standby.node))?;
+    faults.during(|| site.log(&GUARDED).wait_for_commit(&node(standby.node), now()? + TIMERS.as_secs_f64()))?;
+    site.log(&GUARDED).history()?;
+    site.machines.plug(home)?;
+    let former = faults.outlast(|| site.wait_former(&GUARDED, home))?;
     cluster.starts[0] += 1;
     cluster.check_sample(&GUARDED, &checksum)?;
     let history = site.log(&GUARDED).history()?;

@@ -52,6 +52,18 @@ impl Faults<'_> {
         result
     }
 
+    /// As [`Self::during`], for a step that waits and can be repeated. Each of the product's retries may meet the next
+    /// failing call, so the step fails only if it does so without one.
+    pub fn outlast<T>(&self, step: impl Fn() -> Result<T>) -> Result<T> {
+        loop {
+            let before = self.injected()?.len();
+            let result = self.during(&step);
+            if result.is_ok() || self.injected()?.len() == before {
+                return result;
+            }
+        }
+    }
+
     fn injected(&self) -> Result<Vec<String>> {
         Ok(self.injector.failed()?.split_off(self.earlier))
     }
