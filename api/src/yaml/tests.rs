@@ -87,6 +87,14 @@ fn long_lines_fold_at_spaces_and_far_characters_are_escaped() {
 }
 
 #[test]
+fn texts_with_unicode_line_separators_are_read_back() {
+    for text in ["a\nb\u{2028}c", "a\u{2029}b\n", "a\u{2028}--- b"] {
+        let value = json!({"key": text});
+        assert_eq!(read(&to_string(&value)), value);
+    }
+}
+
+#[test]
 fn writing_has_kubectls_form() {
     let value = json!({
         "kind": "Pod",

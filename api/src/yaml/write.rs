@@ -219,7 +219,8 @@ impl Traits {
             let before_blank = characters.peek().is_none_or(|next| is_blank(*next));
             let after_blank = previous.is_none_or(|p: char| is_blank(p) || is_break(p));
             indicators |= is_indicator(c, previous.is_none(), after_blank, before_blank);
-            special |= !is_printable(c);
+            // The reader takes these two for line breaks, after which the text would need indentation.
+            special |= !is_printable(c) || matches!(c, '\u{2028}' | '\u{2029}');
             lines |= is_break(c);
             break_space |= c == ' ' && previous.is_some_and(is_break);
             space_break |= is_break(c) && previous == Some(' ');
