@@ -123,6 +123,7 @@ fn a_node_survives_a_sample_of_failed_calls() -> Result<()> {
         "* open runtime/*/state.json",
         "* open docker/enabled.json",
         "* stat kubelet/manifests",
+        "* stat history/changes/*.seg",
     ];
     let operations: [(_, &[&str]); 5] = [
         (&RESTART, &at_restart),

@@ -179,6 +179,12 @@ pub struct Archive {
     problems: Arc<Problems>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    First,
+    Last,
+}
+
 impl Archive {
     /// Opens the archive in `dir`, which the first append creates. What is unreadable shows in [`Archive::problems`].
     pub fn open(dir: &Path, options: Options) -> Arc<Self> {
@@ -212,7 +218,8 @@ impl Archive {
             if written.is_ok_and(|length| length == 0) && self.remove_files(id).is_ok() {
                 continue;
             }
-            segments.push(match self.recover(id) {
+            // One failed read must not hide a file's records until the next start.
+            segments.push(match self.recover(id, Attempt::First).or_else(|_| self.recover(id, Attempt::Last)) {
                 Ok(found) => found,
                 Err(error) if is_shortage(&error) => return Err(error),
                 Err(error) => self.unreadable(id, &error),
@@ -280,7 +287,7 @@ impl Archive {
         });
         result.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Error::Removed,
-            _ => Error::Damaged(self.problems.damaged(&path, &error)),
+            _ => Error::Damaged(self.problems.failed_read(&path, &error)),
         })
     }
 
@@ -315,8 +322,8 @@ impl Archive {
     }
 
     /// Reads a file's header. If the file is not sealed, its unwritten tail is dropped, and its records give the time
-    /// range.
-    fn recover(&self, id: u64) -> io::Result<(String, Segment)> {
+    /// range. Only the last attempt takes a failed read of the records for damage.
+    fn recover(&self, id: u64, attempt: Attempt) -> io::Result<(String, Segment)> {
         let path = self.path(id);
         let mut file = File::open(&path)?;
         let length = file.metadata()?.len();
@@ -338,6 +345,9 @@ impl Archive {
                 ControlFlow::Continue(())
             });
             damage = reader.damage;
+            if let Some(error) = damage.take_if(|error| attempt == Attempt::First && error.raw_os_error().is_some()) {
+                return Err(error);
+            }
             segment.is_open = damage.is_none();
         }
         if let Some(error) = damage {

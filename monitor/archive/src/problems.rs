@@ -14,6 +14,8 @@ use crate::Error;
 /// How long a failed write is reported after it last occurred, and a damaged file after it was first found. Lost
 /// history cannot be restored, so it does not stay a problem.
 const REPORTED_FOR: Duration = Duration::from_secs(3600);
+/// How long a failed read is reported. The next one may succeed.
+const READ_REPORTED_FOR: Duration = Duration::from_secs(60);
 
 /// How the report of a nearly full disk starts.
 pub const NO_SPACE: &str = "history is not recorded:";
@@ -61,12 +63,14 @@ pub(crate) struct Problems {
     write: Mutex<Option<(Instant, String)>>,
     /// The latest damage.
     damage: Mutex<Option<(Instant, String)>>,
+    /// The latest read that the kernel has refused.
+    read: Mutex<Option<(Instant, String)>>,
 }
 
 impl Problems {
     pub fn register(dir: &Path, min_free: Option<u64>) -> Arc<Self> {
-        let problems =
-            Arc::new(Self { dir: dir.to_owned(), min_free, write: Mutex::new(None), damage: Mutex::new(None) });
+        let (write, damage, read) = Default::default();
+        let problems = Arc::new(Self { dir: dir.to_owned(), min_free, write, damage, read });
         let mut all = ALL.lock();
         all.retain(|other| other.strong_count() > 0);
         all.push(Arc::downgrade(&problems));
@@ -81,6 +85,16 @@ impl Problems {
         });
         let describe = |error: &Error| format!("history is not recorded in {}: {error}", self.dir.display());
         *self.write.lock() = error.map(|error| (Instant::now(), describe(error)));
+    }
+
+    /// As [`Self::damaged`], unless the error is the kernel's. That shows nothing about the content.
+    pub fn failed_read(&self, file: &Path, error: &io::Error) -> String {
+        if error.raw_os_error().is_none() {
+            return self.damaged(file, error);
+        }
+        let message = format!("cannot read history file {}: {error}", file.display());
+        *self.read.lock() = Some((Instant::now(), message.clone()));
+        message
     }
 
     /// Records that `file` is damaged, and returns the message.
@@ -104,6 +118,7 @@ impl Problems {
     pub fn list(&self) -> Vec<String> {
         let latest = [self.write.lock().clone(), self.damage.lock().clone()];
         let recent = latest.into_iter().flatten().filter(|(seen, _)| seen.elapsed() < REPORTED_FOR);
+        let recent = recent.chain(self.read.lock().clone().filter(|(seen, _)| seen.elapsed() < READ_REPORTED_FOR));
         low_space(&self.dir, self.min_free).into_iter().chain(recent.map(|(_, message)| message)).collect()
     }
 }

@@ -72,7 +72,7 @@ impl Archive {
             });
             match listed {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    warnings.push(self.problems.damaged(&self.path(pack), &error));
+                    warnings.push(self.problems.failed_read(&self.path(pack), &error));
                 }
                 _ => {}
             }
@@ -123,7 +123,7 @@ impl View<'_> {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => {
                     let path = archive.path(place.map_or(segment.id, |place| place.pack));
-                    warnings.push(archive.problems.damaged(&path, &error));
+                    warnings.push(archive.problems.failed_read(&path, &error));
                     continue;
                 }
             };
@@ -133,7 +133,7 @@ impl View<'_> {
                 if overlaps(&range, entry.first, entry.last) { visit(entry) } else { ControlFlow::Continue(()) }
             });
             if let Some(error) = reader.damage {
-                warnings.push(archive.problems.damaged(&archive.path(file_id), &error));
+                warnings.push(archive.problems.failed_read(&archive.path(file_id), &error));
                 // Records behind a damaged header would be unreachable.
                 archive.seal(&mut archive.index.lock(), partition, segment.id);
             }
