@@ -41,7 +41,7 @@ jobs:
             --volume /tmp --volume /var/tmp --volume /var/cache/coxswain-ci \
             --volume /lib/modules:/lib/modules:ro \
             --volume "$HOME/micromamba-bin/micromamba:/usr/local/bin/micromamba:ro" \
-            --volume "$PWD:/source" --workdir /source rust:1.95-bookworm sh -ec '
+            --volume "$PWD:/source" --workdir /source rust:1.100-bookworm sh -ec '
               git config --global safe.directory "*"
               rustup component add clippy rustfmt
               .ci/run ${{ inputs.long && 'long' || '' }}'

@@ -25,7 +25,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The training for profile-guided optimization starts clusters. See ci.yml for what they need.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --cgroupns=host
       volumes: [/tmp, /var/tmp, "/lib/modules:/lib/modules:ro"]
     timeout-minutes: 240
@@ -57,8 +57,8 @@ jobs:
           persist-credentials: false
       - name: Build
         run: |
-          rustup toolchain install 1.95 --profile minimal
-          cargo +1.95 build --locked --release --package ctl-cli --bin cox-client
+          rustup toolchain install 1.100 --profile minimal
+          cargo +1.100 build --locked --release --package ctl-cli --bin cox-client
           target/release/cox-client --version
       - uses: actions/upload-artifact@v7
         with:
@@ -69,7 +69,7 @@ jobs:
   build:
     needs: [amd64, macos-client]
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     environment: release
     timeout-minutes: 180
     steps:

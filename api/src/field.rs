@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 /// A path to a field, `spec.containers[0].image`. Validation makes many and shows few: those of usual length live on
 /// the stack.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Path(SmallVec<[u8; INLINE]>);
+pub struct Path(SmallVec<u8, INLINE>);
 
 /// Bytes of a path that need no allocation.
 const INLINE: usize = 80;
@@ -17,13 +17,13 @@ const INLINE: usize = 80;
 impl Clone for Path {
     /// As one piece: a `SmallVec` itself is cloned byte after byte.
     fn clone(&self) -> Self {
-        Self(SmallVec::from_slice(&self.0))
+        Self(SmallVec::from_slice_copy(&self.0))
     }
 }
 
 impl Path {
     pub fn new(name: &str) -> Self {
-        Self(SmallVec::from_slice(name.as_bytes()))
+        Self(SmallVec::from_slice_copy(name.as_bytes()))
     }
 
     /// The empty path; its children begin without a dot.

@@ -42,8 +42,8 @@ pub fn changes(config: &Config) -> io::Result<BoxStream<'static, Vec<IpAddr>>> {
     let (connection, _, messages) = new_multicast_connection(&groups)?;
     client::spawn(connection);
     let config = config.clone();
-    let changes = messages.filter(|(message, _)| std::future::ready(matters(message))).ready_chunks(BATCH);
-    Ok(changes.then(move |_| read_with_retries(config.clone())).boxed())
+    let changes = messages.filter(|it| std::future::ready(it.as_ref().map_or(true, |(message, _)| matters(message))));
+    Ok(changes.ready_chunks(BATCH).then(move |_| read_with_retries(config.clone())).boxed())
 }
 
 fn matters(message: &NetlinkMessage<RouteNetlinkMessage>) -> bool {

@@ -71,7 +71,7 @@ pub fn serve_database(cluster: &Cluster, cache: &Path) -> String {
     let layer = std::fs::read(cache.join("db.tar.gz")).unwrap();
     let descriptor = |kind: &str, bytes: &[u8]| {
         let title = json!({"org.opencontainers.image.title": "db.tar.gz"});
-        let digest = format!("sha256:{:x}", Sha256::digest(bytes));
+        let digest = format!("sha256:{}", hex::encode(Sha256::digest(bytes)));
         json!({"mediaType": kind, "size": bytes.len(), "digest": digest, "annotations": title})
     };
     let kind = "application/vnd.oci.image.manifest.v1+json";

@@ -63,7 +63,7 @@ fn describe_files(root: &Path, directory: &Path, inodes: &mut BTreeMap<u64, Path
         } else if metadata.is_file() {
             let bytes = fs::read(&full).unwrap();
             let text = String::from_utf8(bytes.clone()).ok().filter(|text| text.len() < 200);
-            let text = text.unwrap_or_else(|| format!("{:x}", Sha256::digest(&bytes)));
+            let text = text.unwrap_or_else(|| hex::encode(Sha256::digest(&bytes)));
             let first = inodes.entry(metadata.ino()).or_insert_with(|| path.clone());
             if *first == path { format!(" {text:?}") } else { format!(" hard link to /{}", first.display()) }
         } else {

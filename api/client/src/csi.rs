@@ -48,7 +48,8 @@ pub fn split_unique_name(name: &str) -> Option<(&str, &str)> {
 
 /// The name of the VolumeAttachment of a volume on a node.
 pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
-    format!("csi-{:x}", Sha256::new().chain_update(handle).chain_update(driver).chain_update(node).finalize())
+    let digest = Sha256::new().chain_update(handle).chain_update(driver).chain_update(node).finalize();
+    format!("csi-{}", hex::encode(digest))
 }
 
 /// The driver that serves a volume, without translating it; `None` if it is not a CSI volume.

@@ -165,7 +165,7 @@ fn decrypt(sealed: &[u8], password: &dyn Fn() -> Result<String, String>) -> Resu
         && cipher.name() == "nacl/secretbox"
         && nonce.len() == NONCE_LENGTH;
     let cost = SCRYPT_COSTS.into_iter().find(|(cost, _)| is_known && kdf.params().n() == Some(*cost));
-    let params = cost.and_then(|(_, log)| scrypt::Params::new(log, 8, 1, 32).ok());
+    let params = cost.and_then(|(_, log)| scrypt::Params::new(log, 8, 1).ok());
     let params = params.ok_or("the key is encrypted with parameters that cosign does not use")?;
     let mut key = [0; 32];
     scrypt::scrypt(password()?.as_bytes(), &salt, &params, &mut key).map_err(|error| error.to_string())?;

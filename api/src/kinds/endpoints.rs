@@ -262,7 +262,7 @@ fn hint(hints: &Object, key: &str, rule: fn(&str) -> Vec<String>, path: &Path, e
         errors.push(FieldError::too_many(&path, count, MAX_HINTS));
         return false;
     }
-    let mut seen: SmallVec<[&str; MAX_HINTS]> = SmallVec::new();
+    let mut seen: SmallVec<&str, MAX_HINTS> = SmallVec::new();
     for (i, one) in objects(hints, key) {
         let (path, name) = (path.index(i).child("name"), text(one, "name"));
         if seen.contains(&name) {

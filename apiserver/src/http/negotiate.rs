@@ -104,8 +104,8 @@ struct Range<'a> {
 }
 
 /// The ranges of a header, the preferred ones first. Malformed ones are passed over.
-fn ranges(header: &str) -> SmallVec<[Range<'_>; 8]> {
-    let mut ranges: SmallVec<[Range<'_>; 8]> = SmallVec::new();
+fn ranges(header: &str) -> SmallVec<Range<'_>, 8> {
+    let mut ranges: SmallVec<Range<'_>, 8> = SmallVec::new();
     for range in header.split(',').filter_map(Range::parse) {
         ranges.push(range);
         // Sorted as upstream sorts, whose comparison is no order: other ways to sort would give other results.

@@ -423,7 +423,7 @@ async fn resource(
 /// What the request is counted as.
 fn kind(parts: &Parts, target: &Target<'_>, params: &Params<'_>, verb: &str) -> Kind {
     let applies = verb == "patch" && patch::is_apply(negotiate::content_type(&parts.headers));
-    let dry_runs: SmallVec<[&str; 2]> = params.dry_runs.iter().map(|stage| &**stage).collect();
+    let dry_runs: SmallVec<&str, 2> = params.dry_runs.iter().map(|stage| &**stage).collect();
     let (named, namespaced) = (!target.name.is_empty(), !target.namespace.is_empty());
     Kind::of(verb, target.subresource, applies, named, namespaced, &dry_runs)
 }

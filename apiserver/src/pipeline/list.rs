@@ -313,7 +313,7 @@ pub fn decode_token(token: &str) -> Result<Token, Status> {
     let bad = |why: String| Status::bad_request(format!("invalid continue token: continue key is not valid: {why}"));
     let json = BASE64.decode(token).map_err(|error| {
         let at = match error {
-            DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _) => at,
+            DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol { offset: at, .. } => at,
             DecodeError::InvalidLength(length) => length / 4 * 4,
             DecodeError::InvalidPadding => token.len(),
         };

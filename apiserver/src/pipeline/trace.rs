@@ -50,7 +50,7 @@ pub fn responded(code: u16, began: Instant) {
 
 /// What a request has done so far, and when each step was over.
 #[derive(Default)]
-pub struct Steps(Mutex<SmallVec<[(&'static str, Instant); 6]>>);
+pub struct Steps(Mutex<SmallVec<(&'static str, Instant), 6>>);
 
 impl Steps {
     pub fn done(&self, step: &'static str) {

@@ -82,7 +82,7 @@ pub(crate) fn warnings(kind: &str, subresource: &str, new: &Object, old: Option<
 }
 
 /// The position in each list on the way to a field.
-type Indexes = SmallVec<[usize; 2]>;
+type Indexes = SmallVec<usize, 2>;
 
 /// A value that asks for something unsupported.
 struct Use<'a> {

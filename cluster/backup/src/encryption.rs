@@ -85,7 +85,7 @@ impl Key {
 fn wrapping_key(passphrase: &[u8], salt: &[u8], work_factor: u8) -> Result<LessSafeKey> {
     let salt = [b"age-encryption.org/v1/scrypt", salt].concat();
     let mut derived = [0; 32];
-    let params = scrypt::Params::new(work_factor, 8, 1, derived.len()).map_err(failed)?;
+    let params = scrypt::Params::new(work_factor, 8, 1).map_err(failed)?;
     scrypt::scrypt(passphrase, &salt, &params, &mut derived).map_err(failed)?;
     Ok(LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &derived).map_err(failed)?))
 }

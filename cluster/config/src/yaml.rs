@@ -4,6 +4,8 @@
 
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
+const NULLS: [&str; 5] = ["", "~", "null", "Null", "NULL"];
+
 /// One key of a file.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Entry {
@@ -37,36 +39,36 @@ pub fn parse(text: &str) -> Result<Vec<Entry>, SyntaxError> {
         let line = span.start.line();
         let fail = |reason: String| Err(SyntaxError { line, reason });
         state = match (state, event) {
-            (_, Event::Alias(_)) => {
+            (_, Event::Alias { .. }) => {
                 return fail("aliases are not supported; quote a value that starts with *".to_owned());
             }
-            (State::Document, Event::MappingStart(..)) => State::Key,
-            (State::Document, Event::Scalar(text, style, ..)) if is_null(&text, style) => State::Document,
-            (State::Document, Event::Scalar(..) | Event::SequenceStart(..)) => {
+            (State::Document, Event::MappingStart { .. }) => State::Key,
+            (State::Document, Event::Scalar { value: text, style, .. }) if is_null(&text, style) => State::Document,
+            (State::Document, Event::Scalar { .. } | Event::SequenceStart { .. }) => {
                 return fail("expected `key: value`, with a space after the colon".to_owned());
             }
-            (State::Key, Event::Scalar(key, ..)) => {
+            (State::Key, Event::Scalar { value: key, .. }) => {
                 State::Value(Entry { key: key.into_owned(), values: Vec::new(), line })
             }
-            (State::Key, Event::MappingEnd) => State::Document,
-            (State::Key, Event::MappingStart(..) | Event::SequenceStart(..)) => {
+            (State::Key, Event::MappingEnd { .. }) => State::Document,
+            (State::Key, Event::MappingStart { .. } | Event::SequenceStart { .. }) => {
                 return fail("a key must be a name".to_owned());
             }
-            (State::Value(mut entry), Event::Scalar(text, style, ..)) => {
+            (State::Value(mut entry), Event::Scalar { value: text, style, .. }) => {
                 entry.values.extend(value(&text, style));
                 entries.push(entry);
                 State::Key
             }
-            (State::Value(entry), Event::SequenceStart(..)) => State::List(entry),
-            (State::List(mut entry), Event::Scalar(text, style, ..)) => {
+            (State::Value(entry), Event::SequenceStart { .. }) => State::List(entry),
+            (State::List(mut entry), Event::Scalar { value: text, style, .. }) => {
                 entry.values.extend(value(&text, style));
                 State::List(entry)
             }
-            (State::List(entry), Event::SequenceEnd) => {
+            (State::List(entry), Event::SequenceEnd { .. }) => {
                 entries.push(entry);
                 State::Key
             }
-            (State::Value(entry) | State::List(entry), Event::MappingStart(..) | Event::SequenceStart(..)) => {
+            (State::Value(entry) | State::List(entry), Event::MappingStart { .. } | Event::SequenceStart { .. }) => {
                 let key = if util::redact::is_plain_name(&entry.key) { &entry.key } else { "this key's content" };
                 return fail(format!("{key} must be a value or a list of values; write a pair as `- name=value`"));
             }
@@ -77,7 +79,7 @@ pub fn parse(text: &str) -> Result<Vec<Entry>, SyntaxError> {
 }
 
 fn is_null(text: &str, style: ScalarStyle) -> bool {
-    style == ScalarStyle::Plain && matches!(text, "" | "~" | "null" | "Null" | "NULL")
+    matches!(style, ScalarStyle::Plain { .. }) && NULLS.contains(&text)
 }
 
 /// A block scalar ends with a line break that is not part of the value.
@@ -96,7 +98,7 @@ pub fn quote(value: &str) -> String {
     let is_plain = value.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
         && value.chars().all(|c| c.is_ascii_alphanumeric() || "/._-=:".contains(c))
         && !value.ends_with(':')
-        && !is_null(value, ScalarStyle::Plain);
+        && !NULLS.contains(&value);
     if is_plain { value.to_owned() } else { serde_json::Value::from(value).to_string() }
 }
 

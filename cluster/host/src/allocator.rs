@@ -16,7 +16,7 @@ use std::ffi::CStr;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use libmimalloc_sys::{mi_malloc, mi_realloc, mi_zalloc};
+use libmimalloc_sys::{mi_collect, mi_malloc, mi_realloc, mi_zalloc};
 use mimalloc::MiMalloc;
 use nix::fcntl::{OFlag, open};
 use nix::libc;
@@ -93,11 +93,6 @@ fn is_shim() -> bool {
     let Ok(file) = open(c"/proc/self/cmdline", OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty()) else { return false };
     let length = read(&file, &mut line).unwrap_or(0);
     line[..length].split(|byte| *byte == 0).nth(1) == Some(b"shim")
-}
-
-// The bindings have it behind a feature that brings another crate.
-unsafe extern "C" {
-    fn mi_collect(force: bool);
 }
 
 /// Gives the system back what is free, which mimalloc does by itself only while somebody allocates.

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
 use anyhow::{Context as _, Result};
-use futures::TryStreamExt as _;
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use util::cidr::IpNet;
 use util::sort::Sort;
@@ -196,7 +195,7 @@ fn bridges_without_uplink() -> Result<BTreeSet<String>> {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let (connection, handle, _) = rtnetlink::new_connection()?;
             tokio::spawn(connection);
-            Ok(handle.link().get().execute().map_ok(Link::from).try_collect().await?)
+            Ok(netlink::dump(|| handle.link().dump().execute()).await?.into_iter().map(Link::from).collect())
         })
     };
     // On its own thread, because the caller may be inside an async runtime.

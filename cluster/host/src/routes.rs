@@ -1,14 +1,14 @@
 //! The networks that this machine already uses: its addresses and the destinations of its routes.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use anyhow::{Context, Result};
-use futures::TryStreamExt as _;
+use rtnetlink::Handle;
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 use rtnetlink::packet_route::link::LinkAttribute;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
-use rtnetlink::{Handle, RouteMessageBuilder};
 pub use util::addresses::HostNetwork;
 use util::cidr::IpNet;
 
@@ -28,8 +28,7 @@ pub async fn networks() -> Result<Vec<HostNetwork>> {
 
 async fn list(handle: &Handle) -> Result<Vec<HostNetwork>, rtnetlink::Error> {
     let mut links = HashMap::new();
-    let mut messages = Box::pin(handle.link().get().execute());
-    while let Some(link) = messages.try_next().await? {
+    for link in netlink::dump(|| handle.link().dump().execute()).await? {
         for attribute in link.attributes {
             if let LinkAttribute::IfName(name) = attribute {
                 links.insert(link.header.index, name);
@@ -37,14 +36,12 @@ async fn list(handle: &Handle) -> Result<Vec<HostNetwork>, rtnetlink::Error> {
         }
     }
     let mut found = Vec::new();
-    let mut messages = Box::pin(handle.address().get().execute());
-    while let Some(message) = messages.try_next().await? {
+    for message in netlink::dump(|| handle.address().dump().execute()).await? {
         found.extend(of_address(&message, &links));
     }
-    let ipv6 = crate::netif::has_ipv6().then(|| RouteMessageBuilder::<Ipv6Addr>::new().build());
-    for family in std::iter::once(RouteMessageBuilder::<Ipv4Addr>::new().build()).chain(ipv6) {
-        let mut messages = Box::pin(handle.route().get(family).execute());
-        while let Some(message) = messages.try_next().await? {
+    let ipv6 = crate::netif::has_ipv6().then_some(AddressFamily::Inet6);
+    for family in std::iter::once(AddressFamily::Inet).chain(ipv6) {
+        for message in netlink::dump(|| handle.route().dump().match_family(family).execute()).await? {
             found.extend(of_route(&message, &links));
         }
     }

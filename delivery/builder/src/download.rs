@@ -92,5 +92,5 @@ pub async fn download(url: &str, file: &Path, known: Option<Version>, check: Opt
     out.flush().await?;
     let modified = modified.and_then(|text| jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok());
     set_time(file, modified.map_or(0, |time| time.as_second()), 0)?;
-    Ok(Version { digest: format!("sha256:{:x}", hash.finalize()), etag })
+    Ok(Version { digest: format!("sha256:{}", hex::encode(hash.finalize())), etag })
 }

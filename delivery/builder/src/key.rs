@@ -35,6 +35,6 @@ impl Key {
 
     /// 64 hexadecimal digits.
     pub fn finish(&self) -> String {
-        format!("{:x}", self.0.clone().finalize())
+        hex::encode(self.0.clone().finalize())
     }
 }

@@ -10,9 +10,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use anyhow::{Context as _, Result};
 use futures::TryStreamExt as _;
 use nix::net::if_::if_nametoindex;
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourFlags};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteScope};
-use rtnetlink::{Handle, LinkBridge, RouteMessageBuilder, new_connection};
+use rtnetlink::{Handle, LinkBridge, NeighbourMessageBuilder, RouteMessageBuilder, new_connection};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::fence;
@@ -22,7 +23,7 @@ use super::wire::Subnet;
 pub struct Kernel {
     handle: Handle,
     link: String,
-    _driver: AbortOnDropHandle<()>,
+    _driver: AbortOnDropHandle<Result<(), rtnetlink::proto::NetlinkProtoError>>,
 }
 
 /// Whether this node may hold addresses. It costs one system call.
@@ -41,7 +42,7 @@ fn link_index(link: &str) -> Result<Option<u32>> {
 fn unless_gone(result: Result<(), rtnetlink::Error>) -> Result<(), rtnetlink::Error> {
     match result {
         Err(rtnetlink::Error::NetlinkError(message))
-            if matches!(-message.raw_code(), libc::ENOENT | libc::ESRCH | libc::ENODEV) =>
+            if matches!(-message.code, libc::ENOENT | libc::ESRCH | libc::ENODEV) =>
         {
             Ok(())
         }
@@ -51,8 +52,8 @@ fn unless_gone(result: Result<(), rtnetlink::Error>) -> Result<(), rtnetlink::Er
 
 fn host_route(address: IpAddr, link: u32, scope: RouteScope) -> RouteMessage {
     let mut route = match address {
-        IpAddr::V4(address) => RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32).build(),
-        IpAddr::V6(address) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(address, 128).build(),
+        IpAddr::V4(address) => RouteMessageBuilder::<Ipv4Addr>::new_static().destination_prefix(address, 32).build(),
+        IpAddr::V6(address) => RouteMessageBuilder::<Ipv6Addr>::new_static().destination_prefix(address, 128).build(),
     };
     route.header.scope = scope;
     route.attributes.push(RouteAttribute::Oif(link));
@@ -97,8 +98,8 @@ impl Kernel {
     pub async fn held(&self) -> Result<BTreeSet<IpAddr>> {
         let mut found = BTreeSet::new();
         let Some(index) = self.index()? else { return Ok(found) };
-        for all in [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()] {
-            let mut routes = Box::pin(self.handle.route().get(all).execute());
+        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+            let mut routes = Box::pin(self.handle.route().dump().match_family(family).execute());
             while let Some(route) = routes.try_next().await.context("list routes")? {
                 // The kernel adds link-local routes of its own, and its addresses to another table.
                 let is_ours = route.header.table == RouteHeader::RT_TABLE_MAIN
@@ -127,37 +128,37 @@ impl Kernel {
         }
         let mut route = host_route(address, index, RouteScope::Link);
         route.attributes.push(RouteAttribute::PrefSource(subnet.ip.into()));
-        self.handle.route().add(route).replace().execute().await.context("add its route")?;
+        self.handle.route().replace(route).execute().await.context("add its route")?;
         // By default the kernel delays each proxy reply by up to 0.8 s. An isolated node keeps that, so that a holder
         // across the partition replies first.
         let delay = format!("ipv{}/neigh/{}/proxy_delay", if address.is_ipv4() { 4 } else { 6 }, subnet.link);
         if let Err(error) = set_sysctl(&delay, if is_isolated { "80" } else { "0" }) {
             tracing::debug!("{error:#}");
         }
-        let entry = self.handle.neighbours().add(subnet.index, address).flags(NeighbourFlags::Proxy);
-        entry.replace().execute().await.context("add its proxy entry")
+        let entry = NeighbourMessageBuilder::new().ifindex(subnet.index).destination(address).flags(NeighbourFlags::Proxy);
+        self.handle.neighbour().replace(entry.build()).execute().await.context("add its proxy entry")
     }
 
     /// Stops responding for the address. The link goes with the last one.
     pub async fn release(&self, address: IpAddr) -> Result<()> {
         let Some(index) = self.index()? else { return Ok(()) };
-        let entries = self.handle.neighbours().get().proxies().execute();
+        let entries = self.handle.neighbour().dump().proxy().execute();
         let entries: Vec<_> = entries.try_collect().await.context("list proxy entries")?;
         let destination = NeighbourAttribute::Destination(match address {
             IpAddr::V4(address) => NeighbourAddress::Inet(address),
             IpAddr::V6(address) => NeighbourAddress::Inet6(address),
         });
         for entry in entries.into_iter().filter(|entry| entry.attributes.contains(&destination)) {
-            unless_gone(self.handle.neighbours().del(entry).execute().await).context("delete its proxy entry")?;
+            unless_gone(self.handle.neighbour().del(entry).execute().await).context("delete its proxy entry")?;
         }
-        let route = host_route(address, index, RouteScope::NoWhere);
+        let route = host_route(address, index, RouteScope::Nowhere);
         unless_gone(self.handle.route().del(route).execute().await).context("delete its route")?;
         self.remove_unused_link().await
     }
 
     pub async fn remove_unused_link(&self) -> Result<()> {
         match self.index()? {
-            Some(index) if self.held().await?.is_empty() => unless_gone(self.handle.link().del(index).execute().await)
+            Some(index) if self.held().await?.is_empty() => unless_gone(self.handle.link().del_ifindex(index).execute().await)
                 .with_context(|| format!("delete link {}", self.link)),
             _ => Ok(()),
         }

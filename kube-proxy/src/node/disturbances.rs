@@ -6,13 +6,12 @@
 use std::collections::BTreeSet;
 
 use futures::StreamExt;
-use futures::channel::mpsc::UnboundedReceiver;
 use rtnetlink::MulticastGroup;
-use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_core::NetlinkPayload;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::LinkFlags;
 use rtnetlink::packet_route::route::{RouteHeader, RouteProtocol, RouteScope};
-use rtnetlink::sys::SocketAddr;
+use rtnetlink::proto::NetlinkUnsolicitedStream;
 use util::cidr::IpNet;
 
 use super::link_name;
@@ -28,7 +27,7 @@ pub const GROUPS: [MulticastGroup; 5] = [
     MulticastGroup::Neigh,
 ];
 
-type Messages = UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>;
+type Messages = NetlinkUnsolicitedStream<RouteNetlinkMessage>;
 
 /// Reports changes to the links, routes and rules that the Pod network depends on.
 pub struct Disturbances {
@@ -50,10 +49,10 @@ impl Disturbances {
 
     /// Waits for the next change. Cancel-safe.
     pub async fn next(&mut self) {
-        while let Some((message, _)) = self.messages.next().await {
-            match message.payload {
-                NetlinkPayload::InnerMessage(message) if self.matters(&message) => break,
-                NetlinkPayload::Overrun(_) => break,
+        while let Some(received) = self.messages.next().await {
+            match received.map(|(message, _)| message.payload) {
+                Ok(NetlinkPayload::InnerMessage(message)) if self.matters(&message) => break,
+                Ok(NetlinkPayload::Overrun(_)) | Err(_) => break,
                 _ => {}
             }
         }

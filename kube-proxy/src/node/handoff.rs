@@ -2,11 +2,12 @@
 //!
 //! Our tunnel has the port and the VNI that Flannel and Cilium need, and our routes would capture their Pods' traffic.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
 use futures::TryStreamExt as _;
 use nft::{Connection, Family, Table};
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol, RouteScope};
 use rtnetlink::{Handle, RouteMessageBuilder, new_connection};
 use tokio_util::sync::CancellationToken;
@@ -65,22 +66,22 @@ async fn add_service_routes(handle: &Handle, config: &Config) -> Result<()> {
     let index = nix::net::if_::if_nametoindex(uplink.as_str()).with_context(|| format!("look up link {uplink}"))?;
     for range in &config.service_cidrs {
         let first = util::cidr::gateway(*range);
-        let lookup = RouteMessageBuilder::<IpAddr>::new().destination_prefix(first, range.max_prefix_len())?.build();
-        if Box::pin(handle.route().get(lookup).execute()).try_next().await.is_ok_and(|route| route.is_some()) {
+        let lookup = RouteMessageBuilder::<IpAddr>::new().destination_prefix(first, range.max_prefix_len()).build();
+        if Box::pin(handle.route().lookup(lookup)?.execute()).try_next().await.is_ok_and(|route| route.is_some()) {
             continue;
         }
-        let route = RouteMessageBuilder::<IpAddr>::new().destination_prefix(range.addr(), range.prefix_len())?;
+        let route = RouteMessageBuilder::<IpAddr>::new_static().destination_prefix(range.addr(), range.prefix_len());
         let route = route.protocol(PROTOCOL).scope(RouteScope::Link).output_interface(index).build();
-        handle.route().add(route).replace().execute().await.with_context(|| format!("add a route to {range}"))?;
+        handle.route().replace(route).execute().await.with_context(|| format!("add a route to {range}"))?;
     }
     Ok(())
 }
 
 /// Removes the routes that [`run`] has added.
 pub(super) async fn delete_service_routes(handle: &Handle) -> Result<()> {
-    for request in [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()] {
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
         let mut routes: Vec<RouteMessage> =
-            handle.route().get(request).execute().try_collect().await.context("list routes")?;
+            handle.route().dump().match_family(family).execute().try_collect().await.context("list routes")?;
         routes.retain(|route| route.header.protocol == PROTOCOL);
         for route in routes {
             handle.route().del(route).execute().await.context("delete the route to the Service range")?;

@@ -26,18 +26,18 @@ pub async fn configure(cluster_id: &str, pod_cidrs: &[IpNet]) -> anyhow::Result<
     let (connection, handle, _) = new_connection().context("open rtnetlink")?;
     client::spawn(connection);
     let name = link_name(cluster_id, "gw");
-    let mut links = Box::pin(handle.link().get().match_name(name.clone()).execute());
+    let mut links = Box::pin(handle.link().dump().match_name(name.clone()).execute());
     let link = links.try_next().await.with_context(|| format!("look up link {name}"))?;
     let link = link.with_context(|| format!("link {name} is missing"))?;
     for source in pod_cidrs.iter().map(IpNet::network) {
-        let route = RouteMessageBuilder::<IpAddr>::new()
-            .destination_prefix(source, IpNet::from(source).prefix_len())?
+        let route = RouteMessageBuilder::<IpAddr>::new_static()
+            .destination_prefix(source, IpNet::from(source).prefix_len())
             .output_interface(link.header.index)
             .table_id(LOCAL_TABLE)
             .kind(RouteType::Local)
             .scope(RouteScope::Host)
             .build();
-        let added = handle.route().add(route).replace().execute().await;
+        let added = handle.route().replace(route).execute().await;
         added.with_context(|| format!("add the local route to {source}, the source address of the Ingress"))?;
     }
     Ok(())

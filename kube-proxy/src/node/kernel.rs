@@ -14,8 +14,8 @@ use rtnetlink::packet_route::neighbour::{
 };
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteScope, RouteType};
 use rtnetlink::{
-    Handle, IpVersion, LinkBridge, LinkDummy, LinkUnspec, LinkVxlan, LinkWireguard, RouteMessageBuilder,
-    new_connection, new_multicast_connection,
+    Handle, LinkBridge, LinkDummy, LinkUnspec, LinkVxlan, LinkWireguard, NeighbourMessageBuilder,
+    RouteMessageBuilder, new_connection, new_multicast_connection,
 };
 
 use super::disturbances::{Disturbances, GROUPS};
@@ -36,7 +36,7 @@ pub struct Kernel {
 /// The kernel's errno in an answer.
 fn errno(error: &rtnetlink::Error) -> Option<i32> {
     match error {
-        rtnetlink::Error::NetlinkError(message) => Some(-message.raw_code()),
+        rtnetlink::Error::NetlinkError(message) => Some(-message.code),
         _ => None,
     }
 }
@@ -111,8 +111,8 @@ impl Kernel {
 
     /// `None` if there is no route.
     async fn route_to(&self, ip: IpAddr) -> anyhow::Result<Option<RouteMessage>> {
-        let request = RouteMessageBuilder::<IpAddr>::new().destination_prefix(ip, host_prefix(ip))?.build();
-        match Box::pin(self.handle.route().get(request).execute()).try_next().await {
+        let request = RouteMessageBuilder::<IpAddr>::new().destination_prefix(ip, host_prefix(ip)).build();
+        match Box::pin(self.handle.route().lookup(request)?.execute()).try_next().await {
             Err(error) if matches!(errno(&error), None | Some(libc::ENOMEM | libc::ENOBUFS | libc::EIO)) => {
                 Err(anyhow::Error::new(error).context(format!("look up the route to {ip}")))
             }
@@ -122,7 +122,7 @@ impl Kernel {
     }
 
     async fn link_mtu(&self, index: u32) -> u32 {
-        let link = Box::pin(self.handle.link().get().match_index(index).execute()).try_next().await;
+        let link = Box::pin(self.handle.link().dump().match_ifindex(index).execute()).try_next().await;
         link.ok().flatten().as_ref().and_then(messages::mtu_of).unwrap_or(mtu::ETHERNET)
     }
 
@@ -133,7 +133,7 @@ impl Kernel {
     }
 
     async fn link(&self, name: &str) -> anyhow::Result<Option<LinkMessage>> {
-        let mut links = Box::pin(self.handle.link().get().match_name(name.to_owned()).execute());
+        let mut links = Box::pin(self.handle.link().dump().match_name(name.to_owned()).execute());
         match links.try_next().await {
             Ok(link) => Ok(link),
             Err(error) if errno(&error) == Some(libc::ENODEV) => Ok(None),
@@ -166,8 +166,8 @@ impl Kernel {
 
     async fn addresses(&self, index: u32) -> anyhow::Result<BTreeSet<IpAddr>> {
         let mut found = BTreeSet::new();
-        let mut addresses = Box::pin(self.handle.address().get().set_link_index_filter(index).execute());
-        while let Some(address) = addresses.try_next().await.context("list addresses")? {
+        let addresses = netlink::dump(|| self.handle.address().dump().match_ifindex(index).execute());
+        for address in addresses.await.context("list addresses")? {
             found.extend(address.attributes.iter().find_map(|attribute| match attribute {
                 AddressAttribute::Address(ip) if !is_link_local(*ip) => Some(*ip),
                 _ => None,
@@ -178,7 +178,7 @@ impl Kernel {
 
     async fn observe_tunnel(&self, index: u32, state: &mut State) -> anyhow::Result<()> {
         for family in [AddressFamily::Inet, AddressFamily::Inet6, AddressFamily::Bridge] {
-            let mut neighbours = Box::pin(self.handle.neighbours().get().set_address_family(family).execute());
+            let mut neighbours = Box::pin(self.handle.neighbour().dump().match_family(family).execute());
             while let Some(neighbour) = neighbours.try_next().await.context("list neighbours of the tunnel")? {
                 let permanent = neighbour.header.state == NeighbourState::Permanent;
                 let Some((ip, mac)) = ip_and_mac(&neighbour).filter(|_| permanent) else { continue };
@@ -201,30 +201,27 @@ impl Kernel {
             Action::DeleteGatewayLink => delete_link(&self.handle, &self.gateway_link).await,
             Action::MakeTunnel(tunnel) => self.make_tunnel(tunnel).await,
             Action::SetTunnelMtu(mtu) => {
-                let change = LinkUnspec::new_with_index(self.index(&self.tunnel_link).await?).mtu(mtu).build();
+                let change = LinkUnspec::new_with_ifindex(self.index(&self.tunnel_link).await?).mtu(mtu).build();
                 Ok(self.handle.link().set(change).execute().await?)
             }
             Action::AddTunnelAddress(ip) => self.add_address(self.index(&self.tunnel_link).await?, ip).await,
             Action::DeleteTunnel => delete_link(&self.handle, &self.tunnel_link).await,
             Action::SetNeighbour(ip, mac) => {
                 let index = self.index(&self.tunnel_link).await?;
-                let request = self.handle.neighbours().add(index, ip).link_layer_address(&mac).replace();
-                Ok(request.state(NeighbourState::Permanent).execute().await?)
+                let request = NeighbourMessageBuilder::new().ifindex(index).destination(ip).link_layer_address(&mac);
+                Ok(self.handle.neighbour().replace(request.state(NeighbourState::Permanent).build()).execute().await?)
             }
             Action::SetForwarding(mac, ip) => {
                 let index = self.index(&self.tunnel_link).await?;
-                let request = self.handle.neighbours().add_bridge(index, &mac).destination(ip).replace();
-                Ok(request.flags(NeighbourFlags::Own).state(NeighbourState::Permanent).execute().await?)
+                let request = NeighbourMessageBuilder::new().family(AddressFamily::Bridge).ifindex(index);
+                let request = request.link_layer_address(&mac).destination(ip).flags(NeighbourFlags::Own);
+                Ok(self.handle.neighbour().replace(request.state(NeighbourState::Permanent).build()).execute().await?)
             }
             Action::DeleteNeighbour(ip) => self.delete_neighbour(ip, None).await,
             Action::DeleteForwarding(mac, ip) => self.delete_neighbour(ip, Some(mac)).await,
             Action::SetRoute(to, route) => self.set_route(to, route).await,
             Action::DeleteRoute(to) => delete_route(&self.handle, to).await,
-            Action::AddRule(exempt) => {
-                let mut request = self.handle.rule().add();
-                *request.message_mut() = messages::rule(exempt);
-                Ok(request.execute().await?)
-            }
+            Action::AddRule(exempt) => Ok(self.handle.rule().add(messages::rule(exempt)).execute().await?),
             Action::DeleteRule(exempt) => delete_rule(&self.handle, exempt).await,
         }
     }
@@ -247,24 +244,23 @@ impl Kernel {
     }
 
     async fn add_address(&self, index: u32, ip: IpAddr) -> anyhow::Result<()> {
-        let mut request = self.handle.address().add(index, ip, host_prefix(ip)).replace();
+        let mut request = self.handle.address().replace_ip(index, ip, host_prefix(ip));
         if ip.is_ipv6() {
             // During duplicate address detection it could not be the source of a route.
-            let flags = AddressFlags::Nodad | AddressFlags::Noprefixroute;
+            let flags = AddressFlags::NoDad | AddressFlags::NoPrefixRoute;
             request.message_mut().attributes.push(AddressAttribute::Flags(flags));
         }
         Ok(request.execute().await?)
     }
 
     async fn set_up(&self, index: u32) -> anyhow::Result<()> {
-        Ok(self.handle.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await?)
+        Ok(self.handle.link().set(LinkUnspec::new_with_ifindex(index).up().build()).execute().await?)
     }
 
     async fn delete_gateway(&self, ip: IpAddr) -> anyhow::Result<()> {
         let index = self.index(&self.gateway_link).await?;
-        let mut addresses =
-            Box::pin(self.handle.address().get().set_link_index_filter(index).set_address_filter(ip).execute());
-        while let Some(address) = addresses.try_next().await? {
+        let addresses = netlink::dump(|| self.handle.address().dump().match_ifindex(index).execute()).await?;
+        for address in addresses.into_iter().filter(|it| it.attributes.contains(&AddressAttribute::Address(ip))) {
             unless_gone(self.handle.address().del(address).execute().await)?;
         }
         Ok(())
@@ -312,26 +308,26 @@ impl Kernel {
             (None, IpAddr::V4(_)) => AddressFamily::Inet,
             (None, IpAddr::V6(_)) => AddressFamily::Inet6,
         };
-        Ok(unless_gone(self.handle.neighbours().del(message).execute().await)?)
+        Ok(unless_gone(self.handle.neighbour().del(message).execute().await)?)
     }
 
     async fn set_route(&self, to: Destination, route: Route) -> anyhow::Result<()> {
-        let base = route_builder(to)?;
+        let base = route_builder(to);
         let (mut builder, source, mtu) = match route {
-            Route::Via { node, mtu } => (base.gateway(node)?, None, mtu),
+            Route::Via { node, mtu } => (base.gateway(node), None, mtu),
             Route::Tunnel { gateway, source, mtu } => {
-                (base.gateway(gateway)?.output_interface(self.index(&self.tunnel_link).await?).onlink(), source, mtu)
+                (base.gateway(gateway).output_interface(self.index(&self.tunnel_link).await?).onlink(), source, mtu)
             }
             Route::Gateway { source } => {
                 (base.scope(RouteScope::Link).output_interface(self.index(&self.gateway_link).await?), source, None)
             }
         };
         if let Some(source) = source {
-            builder = builder.pref_source(source)?;
+            builder = builder.pref_source(source);
         }
         let mut message = builder.build();
         message.attributes.extend(mtu.map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])));
-        let add = || self.handle.route().add(message.clone()).replace().execute();
+        let add = || self.handle.route().replace(message.clone()).execute();
         match add().await {
             // IPv6 refuses an on-link gateway that the route to be replaced leads to on another link.
             Err(error) if to.cidr.addr().is_ipv6() && errno(&error) == Some(libc::EINVAL) => {
@@ -352,9 +348,9 @@ fn is_link_local(ip: IpAddr) -> bool {
 }
 
 pub(super) async fn delete_link(handle: &Handle, name: &str) -> anyhow::Result<()> {
-    let mut links = Box::pin(handle.link().get().match_name(name.to_owned()).execute());
+    let mut links = Box::pin(handle.link().dump().match_name(name.to_owned()).execute());
     match links.try_next().await {
-        Ok(Some(link)) => Ok(unless_gone(handle.link().del(link.header.index).execute().await)?),
+        Ok(Some(link)) => Ok(unless_gone(handle.link().del_ifindex(link.header.index).execute().await)?),
         Ok(None) => Ok(()),
         Err(error) if errno(&error) == Some(libc::ENODEV) => Ok(()),
         Err(error) => Err(error).with_context(|| format!("look up link {name}")),
@@ -370,13 +366,13 @@ async fn delete_links(handle: &Handle, cluster_id: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn route_builder(to: Destination) -> anyhow::Result<RouteMessageBuilder<IpAddr>> {
-    let builder = RouteMessageBuilder::<IpAddr>::new().protocol(PROTOCOL).table_id(messages::table_number(to.table));
-    Ok(builder.destination_prefix(to.cidr.addr(), to.cidr.prefix_len())?)
+fn route_builder(to: Destination) -> RouteMessageBuilder<IpAddr> {
+    let builder = RouteMessageBuilder::<IpAddr>::new_static().protocol(PROTOCOL);
+    builder.table_id(messages::table_number(to.table)).destination_prefix(to.cidr.addr(), to.cidr.prefix_len())
 }
 
 async fn delete_route(handle: &Handle, to: Destination) -> anyhow::Result<()> {
-    let message = route_builder(to)?.scope(RouteScope::NoWhere).build();
+    let message = route_builder(to).scope(RouteScope::Nowhere).build();
     Ok(unless_gone(handle.route().del(message).execute().await)?)
 }
 
@@ -386,11 +382,8 @@ async fn delete_rule(handle: &Handle, exempt: IpAddr) -> anyhow::Result<()> {
 
 async fn own_routes(handle: &Handle, tunnel: Option<u32>) -> anyhow::Result<BTreeMap<Destination, Route>> {
     let mut found = BTreeMap::new();
-    for request in [
-        RouteMessageBuilder::<std::net::Ipv4Addr>::new().build(),
-        RouteMessageBuilder::<std::net::Ipv6Addr>::new().build(),
-    ] {
-        let mut routes = Box::pin(handle.route().get(request).execute());
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        let mut routes = Box::pin(handle.route().dump().match_family(family).execute());
         while let Some(route) = routes.try_next().await.context("list routes")? {
             found.extend(messages::observed_route(&route, tunnel));
         }
@@ -399,7 +392,7 @@ async fn own_routes(handle: &Handle, tunnel: Option<u32>) -> anyhow::Result<BTre
 }
 
 async fn own_rules(handle: &Handle) -> anyhow::Result<BTreeSet<IpAddr>> {
-    match handle.rule().get(IpVersion::V4).execute().try_collect::<Vec<_>>().await {
+    match handle.rule().dump().match_family(AddressFamily::Inet).execute().try_collect::<Vec<_>>().await {
         Ok(rules) => Ok(rules.iter().filter_map(messages::exempt_source).collect()),
         // A kernel without policy routing.
         Err(error) if matches!(errno(&error), Some(libc::EOPNOTSUPP | libc::EAFNOSUPPORT)) => Ok(BTreeSet::new()),

@@ -66,7 +66,7 @@ impl Target {
                 record: plugin.join(name).join("data").join(RECORD),
             };
         }
-        let directory = Path::new(PLUGIN).join(driver).join(format!("{:x}", Sha256::digest(handle)));
+        let directory = Path::new(PLUGIN).join(driver).join(hex::encode(Sha256::digest(handle)));
         Self { path: directory.join("globalmount"), record: directory.join(RECORD) }
     }
 

@@ -49,7 +49,7 @@ impl Spec {
         });
         let source = CSIPersistentVolumeSource {
             driver: volume.driver.clone(),
-            volume_handle: format!("csi-{digest:x}"),
+            volume_handle: format!("csi-{}", hex::encode(digest)),
             fs_type: volume.fs_type.clone(),
             volume_attributes: volume.volume_attributes.clone(),
             node_publish_secret_ref: secret,

@@ -86,11 +86,5 @@ pub fn digest_of(bytes: &[u8]) -> String {
 
 /// `sha256:…` of what was hashed.
 pub fn hex_digest(hash: Sha256) -> String {
-    use std::fmt::Write;
-    let mut text = String::from("sha256:");
-    for byte in hash.finalize() {
-        // Writing to a string does not fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    format!("sha256:{}", hex::encode(hash.finalize()))
 }

@@ -99,7 +99,7 @@ pub fn preferred_weight(pod: &PodInfo, node: &NodeInfo) -> i64 {
 const MIB: i64 = 1 << 20;
 
 /// One size in bytes for each of a Pod's images.
-pub type ImageSizes = smallvec::SmallVec<[i64; 2]>;
+pub type ImageSizes = smallvec::SmallVec<i64, 2>;
 
 /// Sizes of the Pod's images on the node; 0 for those that are not there.
 pub fn image_sizes(names: &[String], node: &NodeInfo) -> ImageSizes {

@@ -73,7 +73,7 @@ impl Domains {
 }
 
 /// One [`Place`] for each constraint. The default spread has two.
-pub type Places = SmallVec<[Place; 2]>;
+pub type Places = SmallVec<Place, 2>;
 
 /// A node as one constraint sees it.
 #[derive(Clone, Copy, Debug)]
@@ -158,7 +158,7 @@ pub struct Limits<'a>(Vec<Limit<'a>>);
 
 /// For each constraint of a Pod, how many more matching Pods are imagined on one node.
 #[derive(Default)]
-pub struct Change(SmallVec<[i64; 2]>);
+pub struct Change(SmallVec<i64, 2>);
 
 impl Change {
     /// Counts `other`. A `step` of -1 takes it away.

@@ -76,7 +76,7 @@ fn file_hash(file: &Path) -> Result<String> {
 }
 
 fn short_hash(bytes: &[u8]) -> String {
-    format!("{:.12x}", Sha256::digest(bytes))
+    hex::encode(&Sha256::digest(bytes)[..6])
 }
 
 fn first_line(program: &Path) -> Result<String> {

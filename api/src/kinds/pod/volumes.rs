@@ -123,10 +123,10 @@ pub fn second(key: &'static str) -> &'static str {
 }
 
 /// The sources that a volume names, in upstream's order. It has few fields, and one of them is its source.
-fn sources(volume: &Object) -> SmallVec<[(&'static str, &Object); 1]> {
+fn sources(volume: &Object) -> SmallVec<(&'static str, &Object), 1> {
     let place = |name: &str| SOURCES.iter().position(|source| *source == name);
     let named = volume.iter().filter_map(|(name, value)| Some((place(name)?, value.as_object()?)));
-    let mut places: SmallVec<[(usize, &Object); 1]> = named.collect();
+    let mut places: SmallVec<(usize, &Object), 1> = named.collect();
     places.sort_unstable_by_key(|(place, _)| *place);
     places.into_iter().map(|(place, source)| (SOURCES[place], source)).collect()
 }

@@ -80,7 +80,7 @@ pub fn hash(files: &[File]) -> String {
         hasher.update(&file.content);
         hasher.update(b"\0");
     }
-    format!("sha256:{:x}", hasher.finalize())
+    format!("sha256:{}", hex::encode(hasher.finalize()))
 }
 
 #[cfg(test)]
@@ -101,7 +101,7 @@ mod tests {
         let files = read(directory.path()).unwrap();
         let names: Vec<&str> = files.iter().map(|file| file.name.as_str()).collect();
         assert_eq!(names, ["a.YAML", "b.yml", "c.json", "link.yaml"]);
-        assert_eq!(hash(&files[..2]), format!("sha256:{:x}", Sha256::digest(b"a.YAML\0b.yml\0")));
+        assert_eq!(hash(&files[..2]), format!("sha256:{}", hex::encode(Sha256::digest(b"a.YAML\0b.yml\0"))));
 
         fs::remove_file(path("notes.txt")).unwrap();
         assert!(read(directory.path()).unwrap_err().starts_with("link.yaml: "));

@@ -24,7 +24,7 @@ impl Loads {
 
 /// `states` has the name of each plugin with a directory. `server_id` tells the servers of a cluster apart.
 pub(super) fn render(server_id: &str, states: &[(&str, State)]) -> String {
-    let server = format!("apiserver_id_hash=\"sha256:{:x}\"", Sha256::digest(server_id));
+    let server = format!("apiserver_id_hash=\"sha256:{}\"", hex::encode(Sha256::digest(server_id)));
     let mut series = Vec::new();
     for (plugin, state) in states {
         for (status, loads) in [("failure", state.failures), ("success", state.successes)] {

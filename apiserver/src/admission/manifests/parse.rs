@@ -175,7 +175,7 @@ pub fn rules_digest(objects: &[Object]) -> String {
         }
         hasher.update(Value::Object(rules).to_string());
     }
-    format!("{:x}", hasher.finalize())
+    hex::encode(hasher.finalize())
 }
 
 #[cfg(test)]

@@ -58,7 +58,8 @@ impl Upload {
         };
         self.send_part()?;
         let (key, etags) = (&self.key, self.etags.iter().map(String::as_str));
-        let body = self.s3.config.address.bucket().complete_multipart_upload(None, key, &id, etags).body().into();
+        let body = self.s3.config.address.bucket().complete_multipart_upload(None, key, &id, etags).body();
+        let body = body.context("encode the list of uploaded parts")?.into();
         let sign: Sign<'_> = &|bucket, credentials| {
             bucket.complete_multipart_upload(credentials, key, &id, std::iter::empty::<&str>()).sign(SIGNATURE_LIFETIME)
         };

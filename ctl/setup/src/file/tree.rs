@@ -76,11 +76,11 @@ pub fn parse(text: &str) -> Result<Node, SyntaxError> {
         let mut complete = None;
         match event {
             _ if open.len() > MAX_DEPTH => return fail("the value is nested too deeply"),
-            Event::Alias(_) => return fail("aliases are not supported; quote a value that starts with *"),
-            Event::MappingStart(..) => open.push(node(Content::Map(Vec::new()))),
-            Event::SequenceStart(..) => open.push(node(Content::List(Vec::new()))),
-            Event::MappingEnd | Event::SequenceEnd => complete = open.pop(),
-            Event::Scalar(text, style, ..) => complete = Some(node(scalar(&text, style))),
+            Event::Alias { .. } => return fail("aliases are not supported; quote a value that starts with *"),
+            Event::MappingStart { .. } => open.push(node(Content::Map(Vec::new()))),
+            Event::SequenceStart { .. } => open.push(node(Content::List(Vec::new()))),
+            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => complete = open.pop(),
+            Event::Scalar { value: text, style, .. } => complete = Some(node(scalar(&text, style))),
             _ => {}
         }
         let Some(complete) = complete else { continue };

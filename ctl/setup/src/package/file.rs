@@ -133,9 +133,9 @@ fn architecture(binary: &mut dyn Read) -> Result<&'static str> {
 }
 
 fn sha256(reader: &mut dyn Read) -> Result<String> {
-    let mut hasher = Sha256::new();
+    let mut hasher = digest_io::IoWrapper(Sha256::new());
     io::copy(&mut BufReader::with_capacity(1 << 20, reader), &mut hasher)?;
-    Ok(format!("{:x}", hasher.finalize()))
+    Ok(hex::encode(hasher.0.finalize()))
 }
 
 /// Calls `read` with the content of the package's `cox`.

@@ -169,10 +169,10 @@ impl<'a> Hasher<'a> {
         for (name, value) in xattrs::read(&file)? {
             attributes.add(name.as_bytes()).add(value);
         }
-        let mut hash = Sha256::new_with_prefix(attributes.finish());
+        let mut hash = digest_io::IoWrapper(Sha256::new_with_prefix(attributes.finish()));
         if entry.metadata.is_file() {
             copy_content(&file, &mut hash, self.cancel)?;
         }
-        Ok(hash.finalize().into())
+        Ok(hash.0.finalize().into())
     }
 }

@@ -42,9 +42,7 @@ pub fn connect_at(directory: &Path, name: &str) -> std::io::Result<OwnedFd> {
 }
 
 pub fn accept(listener: &OwnedFd) -> nix::Result<OwnedFd> {
-    let raw = accept4(listener.as_raw_fd(), SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK)?;
-    // SAFETY: accept4 returned a new descriptor that nothing else owns.
-    Ok(unsafe { OwnedFd::from_raw_fd(raw) })
+    accept4(listener, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK)
 }
 
 /// Sends one message whole; `EAGAIN` when the peer's buffer is full and the socket does not block.

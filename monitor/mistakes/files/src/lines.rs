@@ -106,11 +106,11 @@ impl Outline {
             let (line, mut index) = (document.lines_before + span.start.line(), self.nodes.len());
             let parent = open.last().copied();
             let (content, anchor) = match event {
-                Event::Scalar(text, _, anchor, ..) => (Some(Content::Scalar(text.into_owned())), anchor),
-                Event::MappingStart(_, anchor, ..) => (Some(Content::Mapping(Vec::new())), anchor),
-                Event::SequenceStart(_, anchor, ..) => (Some(Content::Sequence(Vec::new())), anchor),
-                Event::Alias(anchor) => (None, anchor),
-                Event::MappingEnd | Event::SequenceEnd => {
+                Event::Scalar { value: text, anchor_id: anchor, .. } => (Some(Content::Scalar(text.into_owned())), anchor),
+                Event::MappingStart { anchor_id: anchor, .. } => (Some(Content::Mapping(Vec::new())), anchor),
+                Event::SequenceStart { anchor_id: anchor, .. } => (Some(Content::Sequence(Vec::new())), anchor),
+                Event::Alias { anchor_id: anchor, .. } => (None, anchor),
+                Event::MappingEnd { .. } | Event::SequenceEnd { .. } => {
                     open.pop();
                     continue;
                 }

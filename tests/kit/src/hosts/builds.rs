@@ -43,7 +43,7 @@ impl Build {
         // A build without a commit differs only in its checksum.
         let find = |commit| run(Command::new("grep").env("LC_ALL", "C").args(["-aobF", commit]).arg(cox));
         let matches = commit.map(find).transpose()?.unwrap_or_default();
-        let other = format!("{:x}", Sha256::digest(self.trailer()));
+        let other = hex::encode(Sha256::digest(self.trailer()));
         let file = File::options().write(true).open(target).context("open the copy of cox")?;
         for (offset, _) in matches.lines().filter_map(|line| line.split_once(':')) {
             file.write_all_at(&other.as_bytes()[..12], offset.parse()?).context("replace the commit")?;

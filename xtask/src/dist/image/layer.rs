@@ -105,5 +105,5 @@ pub fn header(kind: EntryType, mode: u32, size: usize) -> Header {
 
 /// `sha256:HEX`.
 pub fn digest(content: &[u8]) -> String {
-    format!("sha256:{:x}", Sha256::digest(content))
+    format!("sha256:{}", hex::encode(Sha256::digest(content)))
 }
