@@ -128,7 +128,7 @@ fn issue_certificate(kubectl: &Kubectl) -> Arc<ClientConfig> {
     kubectl.apply(&secret.to_string()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
-    let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let builder = ClientConfig::builder_with_provider(tls_provider::ring().into());
     Arc::new(builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth())
 }
 

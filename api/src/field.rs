@@ -17,13 +17,13 @@ const INLINE: usize = 80;
 impl Clone for Path {
     /// As one piece: a `SmallVec` itself is cloned byte after byte.
     fn clone(&self) -> Self {
-        Self(SmallVec::from_slice_copy(&self.0))
+        Self(SmallVec::from(&self.0[..]))
     }
 }
 
 impl Path {
     pub fn new(name: &str) -> Self {
-        Self(SmallVec::from_slice_copy(name.as_bytes()))
+        Self(SmallVec::from(name.as_bytes()))
     }
 
     /// The empty path; its children begin without a dot.
@@ -52,7 +52,7 @@ impl Path {
     fn with(&self, parts: &[&str]) -> Self {
         let Self(mut path) = self.clone();
         for part in parts {
-            path.extend_from_slice(part.as_bytes());
+            path.extend(part.as_bytes());
         }
         Self(path)
     }

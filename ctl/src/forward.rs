@@ -30,7 +30,7 @@ impl Connection {
     /// A flag or the kubeconfig is invalid.
     pub async fn open(flags: &[String]) -> Result<Self> {
         // An error means that the provider is installed already.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(tls_provider::ring().install_default());
         Self::from_args(&Args::parse("", &[], flags.to_vec())?).await
     }
 

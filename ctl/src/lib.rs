@@ -65,7 +65,7 @@ pub fn main(words: Vec<OsString>) -> ExitCode {
         }
     }
     // Another part of the process may have chosen the provider already; it is the same one.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(tls_provider::ring().install_default());
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

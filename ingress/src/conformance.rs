@@ -164,7 +164,7 @@ async fn hosts_match_exactly_or_by_one_wildcard_label_and_tls_has_their_certific
 
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&secret["tls.crt"]).unwrap()).unwrap();
-    let config = rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let config = rustls::ClientConfig::builder_with_provider(tls_provider::ring().into());
     let config = config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config.with_no_client_auth()));
     let connect = async |name: &'static str| {

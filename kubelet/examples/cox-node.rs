@@ -14,7 +14,7 @@ fn main() -> anyhow::Result<()> {
         kubelet_runtime::shim::main(args.get(1..).unwrap_or(&[]));
     }
     tracing_subscriber::fmt().with_env_filter(tracing_subscriber::EnvFilter::from_default_env()).init();
-    rustls::crypto::ring::default_provider().install_default().map_err(|_| anyhow::anyhow!("a TLS provider is set"))?;
+    tls_provider::ring().install_default().map_err(|_| anyhow::anyhow!("a TLS provider is set"))?;
     let words: Vec<String> = args.iter().map(|a| a.to_string_lossy().into_owned()).collect();
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(async {
         match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {

@@ -34,7 +34,7 @@ fn serve(
     client_ca: Option<&Certificate>,
     handler: impl Fn(&Request) -> Reply + Send + Sync + 'static,
 ) -> Server {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(tls_provider::ring());
     let clients = client_ca.map_or_else(WebPkiClientVerifier::no_client_auth, |ca| {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(ca.der().clone()).unwrap();

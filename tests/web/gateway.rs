@@ -114,7 +114,7 @@ fn gateways_are_served_from_when_their_definitions_appear_until_they_go() {
     kubectl.apply(&secret.to_string()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
-    let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let builder = ClientConfig::builder_with_provider(tls_provider::ring().into());
     let builder = builder.with_safe_default_protocol_versions().unwrap();
     let trust = Arc::new(builder.with_root_certificates(roots).with_no_client_auth());
     wait_text("Hello from web", || {

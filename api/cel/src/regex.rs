@@ -111,7 +111,7 @@ impl Regex {
 /// Takes room for so many bytes, if there is any.
 fn reserve(size: usize) -> bool {
     let room = |kept: usize| Some(kept + size).filter(|kept| *kept <= MOST_KEPT);
-    KEPT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, room).is_ok()
+    KEPT.try_update(Ordering::Relaxed, Ordering::Relaxed, room).is_ok()
 }
 
 impl Matcher {

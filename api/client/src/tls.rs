@@ -71,7 +71,7 @@ impl ServerCertVerifier for Anyone {
 }
 
 fn config(seen: Option<Chain>) -> Arc<ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(tls_provider::ring());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .unwrap_or_else(|_| unreachable!("ring speaks the default versions"));
@@ -81,7 +81,7 @@ fn config(seen: Option<Chain>) -> Arc<ClientConfig> {
 
 /// Lets any server pass, for clients that show a certificate of their own.
 pub fn any_server() -> Arc<dyn ServerCertVerifier> {
-    Arc::new(Anyone { provider: Arc::new(rustls::crypto::ring::default_provider()), seen: None })
+    Arc::new(Anyone { provider: Arc::new(tls_provider::ring()), seen: None })
 }
 
 /// Takes any server.

@@ -125,7 +125,7 @@ impl Pacer {
             let cost = nanos(time).saturating_mul(rate.divisor) / u64::from(self.threads);
             let add = |paid_at: u64| Some(paid_at.max(now).saturating_add(cost).min(now + rate.max_debt));
             // The closure never declines.
-            _ = paid_at.fetch_update(Relaxed, Relaxed, add);
+            _ = paid_at.try_update(Relaxed, Relaxed, add);
         }
     }
 

@@ -41,7 +41,7 @@ fn to_kubelets(own: &Pair, authority: &str) -> Result<ClientConfig, TlsError> {
         roots.add(certificate?)?;
     }
     let (chain, key) = parse(own)?;
-    Ok(ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    Ok(ClientConfig::builder_with_provider(Arc::new(tls_provider::ring()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key)?)

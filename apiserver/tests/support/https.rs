@@ -116,7 +116,7 @@ impl Https {
 
 /// TLS of a client that takes any server.
 pub fn config(certificate: Option<(&str, &str)>, protocol: &[u8]) -> ClientConfig {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(tls_provider::ring());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustls::client::{ResolvesClientCert, Resumption};
-use rustls::crypto::ring::default_provider;
 use rustls::sign::CertifiedKey;
 use rustls::{AlertDescription, ClientConfig, OtherError, SignatureScheme};
 use rustls_pki_types::pem::PemObject as _;
@@ -71,7 +70,7 @@ pub(crate) fn parse_pair(certificate: &[u8], key: &[u8]) -> Result<Arc<Certified
         return Err("tls: failed to find any PEM data in certificate input".to_owned());
     }
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| "tls: failed to find any PEM data in key input")?;
-    let key = (default_provider().key_provider.load_private_key(key))
+    let key = (tls_provider::ring().key_provider.load_private_key(key))
         .map_err(|_| "tls: the private key must be RSA (2048 to 4096 bits), P-256, P-384 or Ed25519")?;
     let pair = CertifiedKey::new(chain, key);
     // Any other error means that webpki cannot parse the certificate, as with X.509 v1. The server decides on those.

@@ -191,9 +191,10 @@ impl Member {
             let urls: Vec<String> = known.values().flat_map(|member| member.client_urls.clone()).collect();
             if let Some(advice) = crate::left_out::advice(layout, &urls).await {
                 progress.waiting(&advice);
-                return std::future::pending().await;
+                break;
             }
         }
+        std::future::pending().await
     }
 
     /// Waits until a peer, or `server`, has this cluster's keys but none of its members, and returns an API URL of its

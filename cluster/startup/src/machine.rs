@@ -141,7 +141,7 @@ impl Machine {
         if self.pod_network.mtu == node_network::derived_mtu(self.pod_network.mode, self.ip)? {
             self.pod_network.mtu = node_network::derived_mtu(self.pod_network.mode, ip)?;
         }
-        self.secondary_ip = Some(std::mem::replace(&mut self.ip, ip)).filter(|_| keeps_other);
+        self.secondary_ip = keeps_other.then_some(std::mem::replace(&mut self.ip, ip));
         Ok(())
     }
 

@@ -44,7 +44,7 @@ pub(crate) fn fake_session(
             Ok::<_, BoxError>(http::Response::builder().status(code).body(body).unwrap())
         }
     };
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(tls_provider::ring().install_default());
     let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
     let mut session = Session::with_config(&Args::default(), &config).unwrap();
     session.client = kube::Client::new(tower::service_fn(serve), "default");

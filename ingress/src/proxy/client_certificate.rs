@@ -32,7 +32,7 @@ const RECHECK: Duration = Duration::from_secs(60);
 pub(super) fn server_config(shared: &Shared, host: &Host) -> Option<Arc<ServerConfig>> {
     let authority = host.client_authority.as_ref()?;
     let build = || {
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = tls_provider::ring().signature_verification_algorithms;
         let clients = Arc::new(Possession { hints: authority.hints().to_vec(), algorithms });
         handshake::asking_clients(shared.tls.cert_resolver.clone(), clients).ok().map(Arc::new)
     };

@@ -100,7 +100,7 @@ impl Authority {
         certificates.retain(|der| parse(der).is_some_and(|certificate| !revocations.lists(&certificate)));
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().cloned());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(tls_provider::ring());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
         let verifier = verifier.map_err(|_| "ca.crt has no valid PEM certificate")?;
         Ok(Self { pem: pem.to_vec(), revocations, certificates, verifier, server_config: OnceLock::new() })

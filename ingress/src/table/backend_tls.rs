@@ -65,7 +65,7 @@ impl BackendTls {
             Some(verify) => Arc::new(Verifier::new(verify)?),
             None => client::tls::any_server(),
         };
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(Arc::new(tls_provider::ring()));
         let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let config = match identity {
@@ -137,7 +137,7 @@ impl ServerCertVerifier for Verifier {
             result = result.or_else(|_| self.by_name.verify_server_cert(leaf, intermediates, name, ocsp, now));
         }
         if result.is_err() && self.has_uri(leaf) {
-            let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
+            let algorithms = tls_provider::ring().signature_verification_algorithms.all;
             let leaf = ParsedCertificate::try_from(leaf)?;
             verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, intermediates, now, algorithms)?;
             return Ok(ServerCertVerified::assertion());

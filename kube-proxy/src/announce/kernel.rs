@@ -135,7 +135,8 @@ impl Kernel {
         if let Err(error) = set_sysctl(&delay, if is_isolated { "80" } else { "0" }) {
             tracing::debug!("{error:#}");
         }
-        let entry = NeighbourMessageBuilder::new().ifindex(subnet.index).destination(address).flags(NeighbourFlags::Proxy);
+        let entry =
+            NeighbourMessageBuilder::new().ifindex(subnet.index).destination(address).flags(NeighbourFlags::Proxy);
         self.handle.neighbour().replace(entry.build()).execute().await.context("add its proxy entry")
     }
 
@@ -158,8 +159,10 @@ impl Kernel {
 
     pub async fn remove_unused_link(&self) -> Result<()> {
         match self.index()? {
-            Some(index) if self.held().await?.is_empty() => unless_gone(self.handle.link().del_ifindex(index).execute().await)
-                .with_context(|| format!("delete link {}", self.link)),
+            Some(index) if self.held().await?.is_empty() => {
+                unless_gone(self.handle.link().del_ifindex(index).execute().await)
+                    .with_context(|| format!("delete link {}", self.link))
+            }
             _ => Ok(()),
         }
     }

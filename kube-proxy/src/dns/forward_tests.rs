@@ -121,7 +121,7 @@ async fn a_server_that_forwards_only_its_zone_back_is_detected() {
         async move { if is_in_zone { back.ask(&query, Transport::Udp).await } else { Some(query.into_response()) } }
     });
     let detect = async {
-        for number in 0.. {
+        for number in 0..=usize::MAX {
             forwarder.ask(&query(number), Transport::Udp).await;
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

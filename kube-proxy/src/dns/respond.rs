@@ -202,7 +202,7 @@ impl Responder<'_> {
             Data::Address(ip) => address(ip),
             Data::Service { port, weight, target } => RData::SRV(SRV::new(0, weight, port, absolute(&target)?)),
             Data::Pointer(name) => RData::PTR(PTR(absolute(&name)?)),
-            Data::Text(text) => RData::TXT(TXT::new(vec![text])),
+            Data::Text(text) => RData::TXT(TXT::try_from(text).ok()?),
             Data::Alias(name) => RData::CNAME(CNAME(absolute(&name)?)),
             Data::NameServer(name) => RData::NS(NS(absolute(&name)?)),
             Data::StartOfAuthority => self.start_of_authority(TTL)?.data,

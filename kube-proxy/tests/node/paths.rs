@@ -87,8 +87,8 @@ impl Pair {
                 self.route(n).contains(part)
             });
         }
-        for n in 0..2 {
-            let ask = || self.pods[n].ask(&format!("10.244.{}.2:8080", 1 - n));
+        for (n, pod) in self.pods[..2].iter().enumerate() {
+            let ask = || pod.ask(&format!("10.244.{}.2:8080", 1 - n));
             eventually("the Pods reach each other", || {
                 ask().is_ok_and(|it| it.client.to_string() == format!("10.244.{n}.2"))
             });

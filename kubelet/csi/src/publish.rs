@@ -136,7 +136,7 @@ impl Manager {
             }
             operation.expand().await;
             let result = operation.result();
-            let settled = Some(&result).filter(|_| !operation.must_republish());
+            let settled = (!operation.must_republish()).then_some(&result);
             volume.update_user(target, &mut |user| user.settled = settled.cloned());
             Ok(result)
         })

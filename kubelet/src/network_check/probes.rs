@@ -232,7 +232,7 @@ async fn dns(context: &Context, expected: IpAddr) -> io::Result<()> {
 
 /// Sends no credentials, so the server need not be verified, and any HTTP status will do.
 async fn api(address: SocketAddr) -> io::Result<()> {
-    let provider = rustls::crypto::ring::default_provider().into();
+    let provider = tls_provider::ring().into();
     let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.map_err(io::Error::other)?.dangerous();
     let config = config.with_custom_certificate_verifier(client::tls::any_server()).with_no_client_auth();

@@ -158,7 +158,7 @@ async fn a_silent_server_fails_a_probe() {
 fn acceptor(protocols: &[&[u8]]) -> TlsAcceptor {
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::default().self_signed(&key).unwrap();
-    let builder = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = rustls::ServerConfig::builder_with_provider(Arc::new(tls_provider::ring()));
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let mut config = builder.with_single_cert(vec![certificate.der().clone()], key).unwrap();

@@ -39,7 +39,7 @@ struct Listening {
 
 impl Listening {
     async fn start(limits: Limits) -> Self {
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(tls_provider::ring().install_default());
         let dir = tempfile::tempdir().unwrap();
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -65,7 +65,8 @@ impl Listening {
 
     async fn connect(&self, identity: Option<&Identity>) -> TlsStream<TcpStream> {
         let builder =
-            rustls::ClientConfig::builder().dangerous().with_custom_certificate_verifier(client::tls::any_server());
+            rustls::ClientConfig::builder_with_provider(tls_provider::ring().into()).with_safe_default_protocol_versions();
+        let builder = builder.unwrap().dangerous().with_custom_certificate_verifier(client::tls::any_server());
         let config = match identity {
             Some((certificate, key)) => {
                 builder.with_client_auth_cert(vec![certificate.clone()], key.clone_key()).unwrap()

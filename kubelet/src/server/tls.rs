@@ -17,7 +17,7 @@ use crate::config::Config;
 pub(super) fn server_config(config: &Config) -> anyhow::Result<rustls::ServerConfig> {
     let mut settings = Settings { suites: config.cipher_suites.clone(), http2: false, ..Settings::default() };
     if let Some(path) = &config.client_ca {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(tls_provider::ring());
         let roots = Arc::new(server::tls::authorities(path)?);
         settings.clients = WebPkiClientVerifier::builder_with_provider(roots, provider)
             .allow_unauthenticated()

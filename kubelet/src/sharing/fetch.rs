@@ -39,7 +39,7 @@ const SLOWEST_BYTES_PER_SECOND: u64 = 128 << 10;
 /// TLS that trusts the cluster's CA and presents this node's certificate. The files are read each time, because they
 /// are renewed.
 pub fn connector(authority: &Path, certificate: &Path, key: &Path) -> Result<TlsConnector> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(tls_provider::ring());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(server::tls::authorities(authority)?)

@@ -127,7 +127,9 @@ async fn a_body_is_limited_in_size_and_time() {
 async fn an_untrusted_certificate_is_recognized_and_reported_without_the_url() {
     let made = rcgen::generate_simple_self_signed(["server.test".to_owned()]).unwrap();
     let (chain, key) = (vec![made.cert.der().clone()], PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
-    let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain.clone(), key.into());
+    let config = rustls::ServerConfig::builder_with_provider(tls_provider::ring().into());
+    let config = config.with_safe_default_protocol_versions().unwrap();
+    let config = config.with_no_client_auth().with_single_cert(chain.clone(), key.into());
     let server = serve(Some(Arc::new(config.unwrap()).into())).await;
     let error = get(builder(), &server, "five?secret").await.unwrap_err();
     assert!(rejection(&error).unwrap().is_unknown_authority);

@@ -69,7 +69,7 @@ pub fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<CertifiedKey>, rustls::Error> {
-    CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider()).map(Arc::new)
+    CertifiedKey::from_der(chain, key, &tls_provider::ring()).map(Arc::new)
 }
 
 /// A certificate that can change while it is in use. A new one applies from the next handshake on.
@@ -186,7 +186,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             versions: rustls::ALL_VERSIONS.to_vec(),
-            suites: rustls::crypto::ring::default_provider().cipher_suites,
+            suites: tls_provider::ring().cipher_suites,
             clients: WebPkiClientVerifier::no_client_auth(),
             http2: true,
         }
@@ -196,7 +196,7 @@ impl Default for Settings {
 impl Settings {
     /// Fails if no cipher suite fits the versions.
     pub fn server_config(self, certificate: Arc<dyn ResolvesServerCert>) -> Result<ServerConfig, rustls::Error> {
-        let provider = CryptoProvider { cipher_suites: self.suites, ..rustls::crypto::ring::default_provider() };
+        let provider = CryptoProvider { cipher_suites: self.suites, ..tls_provider::ring() };
         let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&self.versions)?
             .with_client_cert_verifier(self.clients)

@@ -25,7 +25,7 @@ pub(crate) const P521_UNSUPPORTED: &str = "P-521 keys are not supported; use RSA
 const P521_OID: &[u8] = &[0x2b, 0x81, 4, 0, 0x23];
 
 pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
-    LazyLock::new(|| rustls::crypto::ring::default_provider().signature_verification_algorithms);
+    LazyLock::new(|| tls_provider::ring().signature_verification_algorithms);
 
 /// Whether a root must be within its validity period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

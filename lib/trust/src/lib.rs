@@ -148,7 +148,7 @@ impl Verifier {
     /// # Errors
     /// The crypto provider supports no default TLS version.
     pub fn client_config(self) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, rustls::Error> {
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(Arc::new(tls_provider::ring()));
         Ok(builder.with_safe_default_protocol_versions()?.dangerous().with_custom_certificate_verifier(Arc::new(self)))
     }
 

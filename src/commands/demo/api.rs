@@ -41,7 +41,7 @@ impl<'a> Cluster<'a> {
     /// The cluster stops or is not ready in time, or the node uses an external container runtime.
     pub async fn connect(layout: &'a Layout, timeout: Duration, progress: &'a Progress) -> Result<Self> {
         // An error means that a provider is already installed.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(tls_provider::ring().install_default());
         let attempt = async || -> Result<(Self, Value)> {
             let client = client::from_kubeconfig(&layout.kubeconfig()).await?;
             let api = Objects::new(client).with_timeout(REQUEST_TIMEOUT);

@@ -47,7 +47,7 @@ impl Access {
         let chain = decode(user, "client-certificate-data")?;
         let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<_, _>>().context("client certificate")?;
         let key = PrivateKeyDer::from_pem_slice(&decode(user, "client-key-data")?).context("client key")?;
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(Arc::new(tls_provider::ring()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)

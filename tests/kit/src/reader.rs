@@ -229,7 +229,7 @@ impl Server {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(&cluster["certificate-authority-data"])?);
         let key = PrivateKeyDer::from_pem_slice(&decode(&user["client-key-data"])?).ok()?;
-        let tls = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+        let tls = ClientConfig::builder_with_provider(tls_provider::ring().into());
         let tls = tls.with_safe_default_protocol_versions().ok()?.with_root_certificates(roots);
         let mut tls = tls.with_client_auth_cert(certificates(&user["client-certificate-data"])?, key).ok()?;
         // Like a new kubectl, each request verifies both certificates.

@@ -181,7 +181,7 @@ fn first_command<'a>(stage: &Stage<'_>, report: &'a Value) -> Option<&'a str> {
 fn follow(stage: &Stage<'_>, shape: &Shape, first: String) {
     let (route, witness) = (stage.route(shape), stage.site.machines.machine(stage.witness));
     let is_up = || route.get_page(ATTEMPT).result.is_ok();
-    let (mut next, mut followed) = (Some(first).filter(|_| !is_up()), Vec::new());
+    let (mut next, mut followed) = ((!is_up()).then_some(first), Vec::new());
     let is_solved = || {
         if let Some(command) = next.take() {
             stage.log(&format!("{}: following the advice: cox {command}", shape.name));

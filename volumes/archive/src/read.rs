@@ -62,7 +62,7 @@ impl Member {
             gid: header.gid().ok()?.try_into().ok()?,
             modified,
             accessed: pax.get("atime").map_or(Some(modified), time)?,
-            extended: Some(extended).filter(|_| bytes <= MAX_XATTR_BYTES)?,
+            extended: (bytes <= MAX_XATTR_BYTES).then_some(extended)?,
         })
     }
 }

@@ -30,7 +30,7 @@ pub fn hash(bytes: &[u8]) -> Id {
 pub fn bytes_of(id: &Id) -> [u8; 32] {
     let (hex, mut bytes) = (id.to_hex(), [0; 32]);
     let digit = |character: u8| if character > b'9' { character - b'a' + 10 } else { character - b'0' };
-    for (byte, pair) in bytes.iter_mut().zip(hex.as_str().as_bytes().chunks_exact(2)) {
+    for (byte, pair) in bytes.iter_mut().zip(hex.as_str().as_bytes().as_chunks::<2>().0) {
         *byte = digit(pair[0]) << 4 | digit(pair[1]);
     }
     bytes

@@ -71,7 +71,7 @@ fn within_volume(path: &Path) -> PathBuf {
 /// one of two blobs with the same ID, even if one is a tree. So no file may have a tree's content.
 pub fn ending(repository: &Id) -> impl Iterator<Item = u8> {
     let bits = crate::cipher::bytes_of(repository).map(|byte| [byte & 1, byte & 2]).into_iter().flatten();
-    bits.map(|bit| if bit == 0 { b' ' } else { b'\t' }).chain([b'\n'])
+    bits.map(|bit| if bit == 0 { b' ' } else { b'\t' }).chain(*b"\n")
 }
 
 pub fn is_sparse(data: &Data) -> bool {

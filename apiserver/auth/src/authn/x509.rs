@@ -64,7 +64,7 @@ impl ClientCertificates {
         for authority in authorities {
             roots.add(authority.clone().into_owned()).map_err(|e| CertificateError::Authority(e.to_string()))?;
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(tls_provider::ring());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
             .build()
             .map_err(|e| CertificateError::Authority(e.to_string()))?;

@@ -27,7 +27,7 @@ async fn observe(api: &Listening) -> Value {
     let payload = issued["status"]["token"].as_str().unwrap().split('.').nth(1).unwrap();
     let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).unwrap()).unwrap();
 
-    let tls12 = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let tls12 = rustls::ClientConfig::builder_with_provider(Arc::new(tls_provider::ring()));
     let tls12 = tls12.with_protocol_versions(&[&rustls::version::TLS12]).unwrap().dangerous();
     let tls12 = tls12.with_custom_certificate_verifier(client::tls::any_server()).with_no_client_auth();
     let stream = tokio::net::TcpStream::connect(api.address).await.unwrap();
@@ -65,7 +65,7 @@ async fn aes_128_replaces_aes_256_but_no_other_preference() {
     for (cipher_suites, expected) in
         [(vec![AES_256, CHACHA, AES_128], AES_128), (vec![AES_256], AES_256), (vec![CHACHA, AES_128], CHACHA)]
     {
-        let provider = rustls::crypto::CryptoProvider { cipher_suites, ..rustls::crypto::ring::default_provider() };
+        let provider = rustls::crypto::CryptoProvider { cipher_suites, ..tls_provider::ring() };
         let builder = rustls::ClientConfig::builder_with_provider(provider.into());
         let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).unwrap().dangerous();
         let config = builder.with_custom_certificate_verifier(client::tls::any_server()).with_no_client_auth();

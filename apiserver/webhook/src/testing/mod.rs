@@ -170,7 +170,7 @@ impl Builder {
     }
 
     fn tls(&self, authority: &Authority) -> ServerConfig {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(tls_provider::ring());
         let builder =
             ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions().unwrap();
         let builder = match &self.client_ca {

@@ -50,7 +50,7 @@ impl Live {
             // This moves only this thread, so an upload still leaves from the caller's network namespace.
             host::netns::enter(&layout)?;
             // An error means that the provider is installed already.
-            drop(rustls::crypto::ring::default_provider().install_default());
+            drop(tls_provider::ring().install_default());
             let kubeconfig = std::fs::read_to_string(layout.kubeconfig()).context("read the server's kubeconfig")?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let client = runtime.block_on(Box::pin(client::from_kubeconfig_text(&kubeconfig)))?;

@@ -19,7 +19,7 @@ impl Connection {
     /// Connects with the given kubeconfig, or else with kubectl's default.
     pub async fn open(path: Option<&Path>, context: Option<String>) -> Result<Self> {
         // An error means that a provider is already installed.
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(tls_provider::ring().install_default());
         let kubeconfig = path.map_or_else(Kubeconfig::read, Kubeconfig::read_from).map_err(|error| {
             let why = match &error {
                 KubeconfigError::ReadConfig(error, path) => format!("{}: {error}", path.display()),

@@ -56,7 +56,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
     let prefix = |flag: &str, default: &str| filter::normalize(&format!("{}/", args.get(flag).unwrap_or(default)));
     let proxy = Proxy {
         connection: Connection::from_args(args).await?,
-        filter: Some(Filter::from_flags(args)?).filter(|_| !args.on("disable-filter")),
+        filter: (!args.on("disable-filter")).then_some(Filter::from_flags(args)?),
         api_prefix: prefix("api-prefix", "/"),
         www_prefix: prefix("www-prefix", "/static/"),
         www: args.get("www").filter(|directory| !directory.is_empty()).map(PathBuf::from),

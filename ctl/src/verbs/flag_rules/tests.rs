@@ -103,7 +103,7 @@ fn runs(verb: &Verb) -> Vec<&'static str> {
 fn isolated(test: &str) -> Option<MockServer> {
     const CHILD: &str = "COX_FLAG_TEST_CHILD";
     if std::env::var_os(CHILD).is_some() {
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(tls_provider::ring().install_default());
         return Some(MockServer::start());
     }
     let directory = tempfile::tempdir().unwrap();

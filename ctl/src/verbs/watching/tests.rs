@@ -52,7 +52,7 @@ fn scripted(script: Vec<Reply>) -> (Session, Arc<Mutex<VecDeque<Reply>>>) {
             Ok(http::Response::builder().status(code).body(Body::from(body.into_bytes())).unwrap())
         }
     };
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(tls_provider::ring().install_default());
     let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
     let mut session = Session::with_config(&Args::parse("wait", &[], Vec::new()).unwrap(), &config).unwrap();
     session.client = kube::Client::new(tower::service_fn(respond), "default");

@@ -31,8 +31,8 @@ fn stamp(metadata: &Metadata) -> Stamp {
     let times = [metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec()];
     let fields = [metadata.dev(), metadata.ino(), metadata.size()].into_iter().chain(times.map(i64::cast_unsigned));
     let mut stamp = [0; 56];
-    for (place, field) in stamp.chunks_exact_mut(8).zip(fields) {
-        place.copy_from_slice(&field.to_le_bytes());
+    for (place, field) in stamp.as_chunks_mut().0.iter_mut().zip(fields) {
+        *place = field.to_le_bytes();
     }
     stamp
 }
@@ -57,10 +57,10 @@ pub struct StatCache {
 impl StatCache {
     /// Reads what [`StatCache::to_bytes`] wrote.
     pub fn from_bytes(bytes: &[u8]) -> Self {
-        let records = bytes.chunks_exact(size_of::<(Stamp, Hash)>());
+        let (records, _) = bytes.as_chunks::<{ size_of::<(Stamp, Hash)>() }>();
         let mut stored = HashMap::with_capacity(records.len());
         let parse = |record: &[u8]| Some((*record.first_chunk()?, (*record.last_chunk()?, AtomicBool::new(false))));
-        stored.extend(records.filter_map(parse));
+        stored.extend(records.iter().filter_map(|record| parse(record)));
         Self { stored, added: Mutex::default() }
     }
 

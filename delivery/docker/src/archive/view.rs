@@ -109,7 +109,7 @@ fn binds(engine: &Engine, container: &Container) -> io::Result<Vec<Bind>> {
     let record = container.record();
     let mut binds = Vec::new();
     for mount in record.mounts.iter().filter(|mount| mount.kind != MountKind::Tmpfs) {
-        let subpath = Some(PathBuf::from(&mount.subpath)).filter(|_| !mount.subpath.is_empty());
+        let subpath = (!mount.subpath.is_empty()).then(|| PathBuf::from(&mount.subpath));
         let source = crate::containers::mount_source(engine, mount).map_err(io::Error::other)?;
         binds.push(Bind { source, subpath, target: mount.destination.clone().into(), read_only: mount.read_only });
     }

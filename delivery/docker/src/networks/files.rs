@@ -66,7 +66,7 @@ impl Manager {
                 )));
             };
             let (address, other) = (&endpoint.settings.ip_address, &other.request);
-            let name = Some(format!(" {}", other.container_name)).filter(|_| other.container_name != alias);
+            let name = (other.container_name != alias).then(|| format!(" {}", other.container_name));
             text += &format!("{address}\t{alias} {}{}\n", other.hostname, name.unwrap_or_default());
         }
         Ok(text)

@@ -161,7 +161,7 @@ impl Server {
     /// The class `IN` adds the record, and `NONE` removes it. Returns the zone that it is in.
     async fn update(&self, record: &Record, class: DNSClass, ttl: u32) -> Result<Name> {
         let zone = self.zone(&record.name).await?;
-        let data = RData::TXT(TXT::new(vec![record.value.clone()]));
+        let data = RData::TXT(TXT::try_from(record.value.clone())?);
         let mut change = rr::Record::from_rdata(query::name(&record.name)?, ttl, data);
         change.dns_class = class;
         // An update has its zone in the place of the question, and its changes in that of the authorities.

@@ -46,7 +46,7 @@ fn respond_from_zone(message: &mut Message) {
     let (owner, data) = match kind {
         RecordType::SOA => (name("test"), RData::SOA(rdata::SOA::new(name("ns.test"), name("a.test"), 1, 1, 1, 1, 1))),
         RecordType::NS => (about, RData::NS(rdata::NS(name("ns.test")))),
-        RecordType::TXT => (about, RData::TXT(rdata::TXT::new(vec!["value".to_owned()]))),
+        RecordType::TXT => (about, RData::TXT(rdata::TXT::try_from("value".to_owned()).unwrap())),
         _ if about == name("_acme-challenge.a.test") => (about, RData::CNAME(rdata::CNAME(name("proof.test")))),
         _ => return,
     };

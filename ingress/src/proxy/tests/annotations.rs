@@ -240,7 +240,7 @@ fn issue(parameters: &CertificateParams, ca: &Ca) -> Arc<CertifiedKey> {
 
 /// A client that resumes its sessions.
 fn identity(key: Option<Arc<CertifiedKey>>, version: &'static rustls::SupportedProtocolVersion) -> TlsConnector {
-    let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let builder = ClientConfig::builder_with_provider(tls_provider::ring().into());
     let builder = builder.with_protocol_versions(&[version]).unwrap().dangerous();
     let builder = builder.with_custom_certificate_verifier(client::tls::any_server());
     let mut config = match key {
@@ -364,7 +364,7 @@ async fn a_verified_backend_shares_no_connection_with_an_unverified_route() {
 
     let mut roots = rustls::RootCertStore::empty();
     roots.add(ours.der().clone()).unwrap();
-    let provider = rustls::crypto::ring::default_provider().into();
+    let provider = tls_provider::ring().into();
     let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build().unwrap();
     let own = server::tls::Certificate::new(issue(&parameters("backend"), &ours));
     let tls = server::tls::Settings { clients, ..Default::default() }.server_config(own).unwrap();

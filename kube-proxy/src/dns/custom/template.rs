@@ -15,8 +15,6 @@ use crate::dns::respond::response;
 
 const DEFAULT_TTL: u32 = 3600;
 const MAX_RECORDS: usize = 32;
-/// The longest string in a TXT record.
-const MAX_STRING_BYTES: usize = 255;
 
 enum Piece {
     Text(String),
@@ -115,8 +113,7 @@ fn record(text: &str) -> Option<Record> {
         ("TXT", [_, ..]) => {
             let quoted: Vec<&str> = text.split('"').skip(1).step_by(2).collect();
             let strings = if quoted.is_empty() { &words } else { &quoted };
-            let strings = strings.iter().map(|it| (it.len() <= MAX_STRING_BYTES).then(|| (*it).to_owned()));
-            RData::TXT(TXT::new(strings.collect::<Option<_>>()?))
+            RData::TXT(TXT::try_new(strings.iter().map(|it| it.as_bytes())).ok()?)
         }
         _ => return None,
     };

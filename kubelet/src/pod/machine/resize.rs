@@ -115,7 +115,7 @@ impl Resize {
             let is_reported =
                 all.any(|it| it.name == *name && it.state.as_ref().is_some_and(|state| state.running.is_some()));
             // A status shows the actual size only of a running container. Any other is given its resources again.
-            let known = if is_reported { Some(&shown) } else { Some(pod).filter(|_| !was_resized) };
+            let known = if is_reported { Some(&shown) } else { (!was_resized).then_some(pod) };
             record.size = Some(known.and_then(|pod| size_of(pod, name)).unwrap_or_default());
         }
         let refusal = status.conditions.iter().flatten().find(|it| it.type_ == PENDING).map(|it| {

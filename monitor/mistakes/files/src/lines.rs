@@ -106,7 +106,9 @@ impl Outline {
             let (line, mut index) = (document.lines_before + span.start.line(), self.nodes.len());
             let parent = open.last().copied();
             let (content, anchor) = match event {
-                Event::Scalar { value: text, anchor_id: anchor, .. } => (Some(Content::Scalar(text.into_owned())), anchor),
+                Event::Scalar { value: text, anchor_id: anchor, .. } => {
+                    (Some(Content::Scalar(text.into_owned())), anchor)
+                }
                 Event::MappingStart { anchor_id: anchor, .. } => (Some(Content::Mapping(Vec::new())), anchor),
                 Event::SequenceStart { anchor_id: anchor, .. } => (Some(Content::Sequence(Vec::new())), anchor),
                 Event::Alias { anchor_id: anchor, .. } => (None, anchor),

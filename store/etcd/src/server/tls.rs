@@ -28,7 +28,7 @@ pub struct Policy {
 
 impl Default for Policy {
     fn default() -> Self {
-        let suites = rustls::crypto::ring::default_provider().cipher_suites;
+        let suites = tls_provider::ring().cipher_suites;
         Policy { versions: rustls::ALL_VERSIONS.to_vec(), suites }
     }
 }
@@ -101,7 +101,7 @@ pub fn server_config(files: &Files, policy: &Policy) -> Result<Arc<ServerConfig>
     let mut settings =
         Settings { versions: policy.versions.clone(), suites: policy.suites.clone(), ..Settings::default() };
     if let Some(path) = &files.trusted_ca_file {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(tls_provider::ring());
         let roots = Arc::new(authorities(path)?);
         settings.clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build()?;
     }

@@ -60,7 +60,7 @@ fn corpus() -> Vec<Vec<u8>> {
 
 fn with_checksums(input: &[u8]) -> Vec<u8> {
     let mut bytes = input.to_vec();
-    for block in bytes.chunks_exact_mut(BLOCK) {
+    for block in bytes.as_chunks_mut::<BLOCK>().0 {
         let mut header = Header::from_byte_slice(block).clone();
         if header.as_old().cksum == ANY_CHECKSUM {
             header.set_cksum();

@@ -23,7 +23,7 @@ const GRPC_PREFIX: usize = 7;
 pub fn acceptor() -> Result<TlsAcceptor> {
     let key = rcgen::KeyPair::generate()?;
     let certificate = rcgen::CertificateParams::new(["reporter.invalid".to_owned()])?.self_signed(&key)?;
-    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(Arc::new(tls_provider::ring()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(vec![certificate.der().clone()], PrivatePkcs8KeyDer::from(key.serialize_der()).into())?;

@@ -42,7 +42,6 @@ pub(super) fn unassign(sandbox: &str) -> io::Result<()> {
 }
 
 /// Runs one command of the CNI protocol. The process must have a single thread.
-#[must_use]
 pub fn main() -> ExitCode {
     let mut text = Vec::new();
     let read = io::stdin().take(MAX_REQUEST_BYTES).read_to_end(&mut text);

@@ -305,7 +305,7 @@ async fn a_signed_token_ends_when_rights_change() {
 }
 
 fn client_config(authority: Option<&Path>, identity: Option<(&Path, &Path)>) -> rustls::ClientConfig {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(tls_provider::ring());
     let builder = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let roots = authority.map_or_else(rustls::RootCertStore::empty, |path| tls::authorities(path).unwrap());
     let builder = builder.with_root_certificates(roots);

@@ -14,7 +14,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::TokioIo;
 use server::lenient::{self, AsSent, HashInPath};
-use tokio::io::{AsyncWriteExt as _, SimplexStream, WriteHalf};
+use tokio::io::{AsyncWriteExt as _, DuplexStream};
 
 /// A request as a backend would get it.
 #[derive(Debug, PartialEq)]
@@ -62,7 +62,7 @@ impl Wake for Woken {
 
 pub struct Server {
     pub log: Rc<RefCell<Log>>,
-    input: WriteHalf<SimplexStream>,
+    input: DuplexStream,
     spawned: Tasks,
     running: Vec<LocalBoxFuture<'static, ()>>,
     woken: Arc<Woken>,
@@ -71,7 +71,7 @@ pub struct Server {
 impl Server {
     pub fn new(version: http::Version) -> Self {
         let (log, spawned) = (Rc::<RefCell<Log>>::default(), Tasks::default());
-        let (reader, input) = tokio::io::simplex(usize::MAX);
+        let (reader, input) = tokio::io::duplex(usize::MAX);
         let io = TokioIo::new(tokio::io::join(reader, tokio::io::sink()));
         let (for_requests, for_end) = (log.clone(), log.clone());
         let service = hyper::service::service_fn(move |request| record(for_requests.clone(), request));
