@@ -147,6 +147,7 @@ pub(crate) async fn config(args: &Args) -> Result<kube::Config> {
     // What is said to a person is the first answer; verbs that wait retry on their own.
     config.default_retry = false;
     override_by_flags(&mut config, args)?;
+    crate::impersonation::move_to_headers(&mut config)?;
     let proxy = proxy.or_else(|| outbound::proxy::from_environment(&config.cluster_url));
     config.proxy_url = proxy.map(|url| url.parse()).transpose().context("invalid proxy URL")?;
     Ok(config)

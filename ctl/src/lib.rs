@@ -14,6 +14,7 @@ mod failures;
 mod flags;
 pub mod forward;
 mod hash;
+mod impersonation;
 pub mod interrupt;
 mod kubeconfig;
 pub mod kubeconfig_file;

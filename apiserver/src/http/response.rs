@@ -117,7 +117,7 @@ pub fn warn(response: &mut Response, warnings: &[String]) {
     for text in fitting(warnings) {
         let quoted = text.replace('\\', "\\\\").replace('"', "\\\"");
         // A text with control characters is no header: upstream leaves it out too.
-        if let Ok(value) = HeaderValue::try_from(format!("299 - \"{quoted}\"")) {
+        if let Ok(value) = HeaderValue::try_from(format!("299 - \"{quoted}\"").into_bytes()) {
             response.headers_mut().append(header::WARNING, value);
         }
     }
@@ -159,6 +159,13 @@ fn fitting(warnings: &[String]) -> Vec<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_warning_may_have_any_letters() {
+        let mut response = Response::new(Body::Full(Bytes::new()));
+        warn(&mut response, &["déprécié".to_owned()]);
+        assert_eq!(response.headers()[header::WARNING].as_bytes(), "299 - \"déprécié\"".as_bytes());
+    }
 
     #[test]
     fn warnings_have_limits() {

@@ -62,7 +62,7 @@ async fn page(call: &Call<'_>, target: Target, parts: &Parts, body: ReqBody, res
     if rest.is_empty() && !path.ends_with('/') && matches!(parts.method, Method::GET | Method::HEAD) {
         // Relative links of the first page would else lead beside the proxy.
         let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-        let place = HeaderValue::try_from(format!("{path}/{query}")).map_err(Status::internal)?;
+        let place = HeaderValue::try_from(format!("{path}/{query}").into_bytes()).map_err(Status::internal)?;
         let mut moved = Response::new(Body::empty());
         *moved.status_mut() = StatusCode::MOVED_PERMANENTLY;
         moved.headers_mut().insert(header::LOCATION, place);
@@ -70,7 +70,7 @@ async fn page(call: &Call<'_>, target: Target, parts: &Parts, body: ReqBody, res
     }
     let way = Way::new(parts, rest, &target);
     let mut parts = parts.clone();
-    parts.headers.insert(pages::FORWARDED_URI, HeaderValue::try_from(path).map_err(Status::internal)?);
+    parts.headers.insert(pages::FORWARDED_URI, HeaderValue::try_from(path.as_bytes()).map_err(Status::internal)?);
     let mut answer = forward::forward(call.server, target, &parts, body).await?;
     // A proxied server must not open the API server's origin to other sites.
     for name in [

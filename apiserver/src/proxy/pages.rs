@@ -74,7 +74,8 @@ impl Way {
     pub async fn lead(&self, mut answer: Response) -> Result<Response, Status> {
         if let Some(place) = answer.headers().get(header::LOCATION) {
             if let Some(new) = place.to_str().ok().and_then(|place| self.through(place)) {
-                answer.headers_mut().insert(header::LOCATION, HeaderValue::try_from(new).map_err(Status::internal)?);
+                let location = HeaderValue::try_from(new.into_bytes()).map_err(Status::internal)?;
+                answer.headers_mut().insert(header::LOCATION, location);
             }
             return Ok(answer);
         }

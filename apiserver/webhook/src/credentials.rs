@@ -63,7 +63,7 @@ fn read_token(path: &Path) -> Result<HeaderValue, String> {
 }
 
 fn header(scheme: &str, value: &str) -> Result<HeaderValue, String> {
-    let header = HeaderValue::try_from(format!("{scheme} {}", value.trim()));
+    let header = HeaderValue::try_from(format!("{scheme} {}", value.trim()).into_bytes());
     let mut header = header.map_err(|_| "the token contains a control character".to_owned())?;
     header.set_sensitive(true);
     Ok(header)

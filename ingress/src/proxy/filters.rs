@@ -77,7 +77,9 @@ pub(super) fn rewrite_response(filters: &Filters, variables: &Variables<'_>, res
 /// Replaces each value of a header for which `change` has a new one.
 fn edit(headers: &mut HeaderMap, name: header::HeaderName, change: &dyn Fn(&str) -> Option<String>) {
     for (_, value) in headers.iter_mut().filter(|(own, _)| **own == name) {
-        if let Some(new) = value.to_str().ok().and_then(change).and_then(|new| HeaderValue::try_from(new).ok()) {
+        if let Some(new) =
+            value.to_str().ok().and_then(change).and_then(|new| HeaderValue::try_from(new.into_bytes()).ok())
+        {
             *value = new;
         }
     }

@@ -146,5 +146,5 @@ pub(super) fn affinity_cookie(affinity: &Affinity, route: &Route, id: &str, sche
     if affinity.secure || scheme == Scheme::Https {
         cookie.push_str("; Secure");
     }
-    HeaderValue::try_from(cookie).ok()
+    HeaderValue::try_from(cookie.into_bytes()).ok()
 }

@@ -290,7 +290,8 @@ fn find_route(
         let query = request.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         let host = target::host(record.origin.authority(authority));
         let location = format!("https://{host}{}{query}", request.uri.path());
-        let location = HeaderValue::try_from(location).map_err(|_| Local::bad_request("the path is invalid"))?;
+        let location =
+            HeaderValue::try_from(location.into_bytes()).map_err(|_| Local::bad_request("the path is invalid"))?;
         return Err(Local::redirect(StatusCode::PERMANENT_REDIRECT, location));
     }
     Ok((found.route.clone(), reading))

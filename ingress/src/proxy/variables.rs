@@ -95,5 +95,5 @@ impl Variables<'_> {
 }
 
 pub(super) fn header_value(text: String) -> Result<HeaderValue, Local> {
-    HeaderValue::try_from(text).map_err(|_| Local::bad_request("the path is invalid"))
+    HeaderValue::try_from(text.into_bytes()).map_err(|_| Local::bad_request("the path is invalid"))
 }

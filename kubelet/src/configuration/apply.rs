@@ -128,7 +128,7 @@ fn manifest_url(given: &Given, url: &str) -> Result<ManifestUrl, String> {
     for (name, values) in named.transpose().map_err(|error| wrong(&error))?.unwrap_or_default() {
         let name = http::HeaderName::try_from(name).map_err(|error| wrong(&error))?;
         for value in values {
-            headers.append(&name, value.parse().map_err(|error| wrong(&error))?);
+            headers.append(&name, value.into_bytes().try_into().map_err(|error| wrong(&error))?);
         }
     }
     let period = given.span("httpCheckFrequency").filter(|period| !period.is_zero());

@@ -35,7 +35,7 @@ async fn exchange(cluster: &kube::Client, receiver: &Receiver, requests: Vec<Req
             None => http.get(url.clone()),
         };
         for (name, value) in headers {
-            request = request.header(name, value);
+            request = request.header(name, value.into_bytes());
         }
         if !receiver.token.is_empty() {
             request = request.bearer_auth(&receiver.token);

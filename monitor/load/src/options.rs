@@ -95,7 +95,7 @@ impl Options {
         ensure!(self.headers.len() < MAX_HEADERS, "more than {MAX_HEADERS} headers");
         let (name, value) = line.split_once(':').context("invalid header: expected NAME: VALUE")?;
         let name = HeaderName::from_bytes(name.as_bytes()).ok().context("invalid header: its name is not a token")?;
-        let value = HeaderValue::from_str(value.trim()).ok();
+        let value = HeaderValue::from_bytes(value.trim().as_bytes()).ok();
         let value = value.with_context(|| format!("invalid header {name}: its value has a control character"))?;
         self.headers.append(name, value);
         Ok(())

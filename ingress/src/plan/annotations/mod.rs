@@ -334,7 +334,8 @@ impl Reader<'_> {
         });
         let name = self.restriction("auth-secret", |reference| values::secret_name(reference, namespace));
         self.restriction("auth-type", |kind| if kind == "basic" { Ok(()) } else { Err("basic") })?;
-        let challenge = format!("Basic realm=\"{realm}\"").parse().unwrap_or(HeaderValue::from_static("Basic"));
+        let challenge =
+            format!("Basic realm=\"{realm}\"").into_bytes().try_into().unwrap_or(HeaderValue::from_static("Basic"));
         Some(Auth { secret: SecretRef::new(namespace, &name?, usage.unwrap_or(Usage::PasswordFile)), challenge })
     }
 

@@ -66,7 +66,8 @@ pub fn header_name(text: &str) -> Parsed<HeaderName> {
 }
 
 pub fn header_value(text: &str) -> Parsed<HeaderValue> {
-    text.parse().ok().filter(|_| !text.contains('$')).ok_or("one line of text without nginx variables")
+    let value = HeaderValue::from_bytes(text.as_bytes());
+    value.ok().filter(|_| !text.contains('$')).ok_or("one line of text without nginx variables")
 }
 
 pub fn template(text: &str) -> Parsed<Template> {

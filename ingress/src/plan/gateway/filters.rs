@@ -77,7 +77,7 @@ pub(super) fn mirrored_share(spec: Mirror<'_>) -> f64 {
 }
 
 fn value(text: &str) -> Result<HeaderValue, String> {
-    HeaderValue::from_str(text).map_err(|_| format!("{text} is not a valid header value"))
+    HeaderValue::from_bytes(text.as_bytes()).map_err(|_| format!("{text} is not a valid header value"))
 }
 
 fn name(text: &str) -> Result<HeaderName, String> {

@@ -220,7 +220,7 @@ impl Client {
 
     async fn open(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: Body) -> Response<Incoming> {
         let request = Request::builder().method(method);
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value.as_bytes()));
         match self {
             Self::Http1(sender) => {
                 sender.ready().await.unwrap();

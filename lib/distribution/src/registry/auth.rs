@@ -180,7 +180,7 @@ fn basic(username: &str, password: &str) -> Result<HeaderValue, Failure> {
 
 /// The value of an `Authorization` header.
 pub(super) fn header(scheme: &str, credential: &str) -> Result<HeaderValue, Failure> {
-    let mut value = HeaderValue::from_str(&format!("{scheme} {credential}"))
+    let mut value = HeaderValue::try_from(format!("{scheme} {credential}").into_bytes())
         .map_err(|_| Failure::Denied("the credential is not a valid header value".into()))?;
     value.set_sensitive(true);
     Ok(value)
