@@ -31,10 +31,9 @@ pub fn faketime() -> String {
     path
 }
 
-/// An example program of the workspace, which `cargo test` builds beside the test programs.
+/// An example program of the workspace, which `cargo test` builds in a directory above the test programs.
 pub fn example(name: &str) -> Result<PathBuf> {
     let test = std::env::current_exe().context("find the test program")?;
-    let path = test.with_file_name("../examples").join(name);
-    ensure!(path.exists(), "{} is missing: run `cargo build --workspace --examples`", path.display());
-    Ok(path)
+    let path = test.ancestors().map(|dir| dir.join("examples").join(name)).find(|path| path.exists());
+    path.with_context(|| format!("the example {name} is missing: run `cargo build --workspace --examples`"))
 }

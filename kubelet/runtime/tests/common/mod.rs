@@ -43,8 +43,8 @@ pub fn run(program: &str, args: &[&str]) -> String {
 
 /// The program that plays `cox`.
 pub fn shim_program() -> PathBuf {
-    let deps = std::env::current_exe().unwrap();
-    deps.parent().unwrap().parent().unwrap().join("examples/cox-runtime")
+    let test = std::env::current_exe().unwrap();
+    test.ancestors().map(|dir| dir.join("examples/cox-runtime")).find(|path| path.exists()).unwrap()
 }
 
 impl Node {

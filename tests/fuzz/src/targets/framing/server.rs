@@ -92,7 +92,8 @@ impl Server {
 
     /// Returns when the server can do nothing more without further input.
     pub fn receive(&mut self, bytes: &[u8]) {
-        assert!(matches!(self.input.write_all(bytes).now_or_never(), Some(Ok(()))));
+        // The write fails once the server has closed the connection.
+        assert!(self.input.write_all(bytes).now_or_never().is_some());
         let waker = Waker::from(self.woken.clone());
         loop {
             self.running.append(&mut self.spawned.0.borrow_mut());
