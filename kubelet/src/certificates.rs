@@ -79,7 +79,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pair.pem");
         assert_eq!(server_ttl(&file), "+Inf");
-        let (mut params, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
+        let (mut params, key) = (
+            rcgen::CertificateParams::default(),
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        );
         params.not_after = rcgen::date_time_ymd(2001, 1, 1);
         std::fs::write(&file, key.serialize_pem() + &params.self_signed(&key).unwrap().pem()).unwrap();
         assert_eq!(expiry(&file), Some(978_307_200));

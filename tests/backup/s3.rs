@@ -20,7 +20,8 @@ const RETENTION: &str = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</Ob
 
 /// Starts MinIO with a self-signed certificate and a bucket with Object Lock. Returns the certificate's path too.
 fn start_minio(cluster: &Cluster) -> (Service, String) {
-    let (certs, key) = (cluster.home().join("certs"), rcgen::KeyPair::generate().unwrap());
+    let (certs, key) =
+        (cluster.home().join("certs"), rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     // MinIO's certgen marks its certificates as CAs.
     let mut params = rcgen::CertificateParams::new(["127.0.0.1", "*.s3.test"].map(str::to_owned)).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

@@ -79,7 +79,8 @@ impl Authority {
         let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let generated = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let issuer = CertifiedIssuer::self_signed(params, generated).unwrap();
         let file = dir.join(format!("{name}.crt"));
         std::fs::write(&file, issuer.pem()).unwrap();
         Authority { dir: dir.to_owned(), issuer, file }
@@ -91,7 +92,7 @@ impl Authority {
 
     /// For who is reached by these names and addresses.
     pub fn pair_for(&self, name: &str, hosts: &[&str]) -> Pair {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params =
             CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>()).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);

@@ -57,7 +57,7 @@ async fn pull(node: &Puller, server: &Server, tls: serde_json::Value) -> Result<
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_self_signed_certificate_works_when_it_is_trusted_and_valid() {
-    let (node, key) = (Puller::new(), KeyPair::generate().unwrap());
+    let (node, key) = (Puller::new(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let mut expired = self_signed("127.0.0.1");
     expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
     for (params, problem) in [
@@ -85,8 +85,10 @@ async fn a_self_signed_certificate_works_when_it_is_trusted_and_valid() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn the_handshakes_signature_is_checked_unless_verification_is_off() {
-    let certificate = self_signed("127.0.0.1").self_signed(&KeyPair::generate().unwrap()).unwrap();
-    let (node, server) = (Puller::new(), registry(&certificate, &KeyPair::generate().unwrap(), None));
+    let certificate =
+        self_signed("127.0.0.1").self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap();
+    let (node, server) =
+        (Puller::new(), registry(&certificate, &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), None));
     node.write("ca.pem", &certificate.pem());
     pull(&node, &server, json!({"ca_file": "ca.pem"})).await.unwrap_err();
     pull(&node, &server, json!({"insecure_skip_verify": true})).await.unwrap();
@@ -95,7 +97,8 @@ async fn the_handshakes_signature_is_checked_unless_verification_is_off() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_private_ca_and_a_client_certificate_work() {
-    let [ca_key, server_key, client_key] = [(); 3].map(|()| KeyPair::generate().unwrap());
+    let [ca_key, server_key, client_key] =
+        [(); 3].map(|()| KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let ca = self_signed("ca.example").self_signed(&ca_key).unwrap();
     let issuer = Issuer::new(self_signed("ca.example"), ca_key);
     let issue =
@@ -122,7 +125,11 @@ async fn a_private_ca_and_a_client_certificate_work() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_push_trusts_the_private_ca_and_shows_its_certificate_only_to_the_registry() {
-    let (ca_key, key, node) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap(), Puller::new());
+    let (ca_key, key, node) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        Puller::new(),
+    );
     let ca = self_signed("ca.example").self_signed(&ca_key).unwrap();
     let issuer = Issuer::new(self_signed("ca.example"), ca_key);
     let certificate = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap().signed_by(&key, &issuer).unwrap();
@@ -159,7 +166,8 @@ async fn a_push_trusts_the_private_ca_and_shows_its_certificate_only_to_the_regi
 #[tokio::test]
 #[ignore = "needs root"]
 async fn only_blobs_may_be_redirected_to_a_host_without_tls() {
-    let (image, node, key) = (Image::new(1), Puller::new(), KeyPair::generate().unwrap());
+    let (image, node, key) =
+        (Image::new(1), Puller::new(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let certificate = self_signed("127.0.0.1").self_signed(&key).unwrap();
     node.write("ca.pem", &certificate.pem());
     let stored = image.clone();
@@ -177,7 +185,7 @@ async fn only_blobs_may_be_redirected_to_a_host_without_tls() {
 
 #[tokio::test]
 async fn a_kubeconfig_trusts_a_self_signed_certificate_too() {
-    let (dir, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
+    let (dir, key) = (tempfile::tempdir().unwrap(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let certificate = self_signed("127.0.0.1").self_signed(&key).unwrap();
     let server = serve(&certificate, &key, None, |_| Reply::ok(b"ok"));
     let cluster = json!({"server": format!("https://{}", server.address), "certificate-authority": "ca.pem"});
@@ -194,7 +202,8 @@ async fn a_kubeconfig_trusts_a_self_signed_certificate_too() {
         testkit::net::run(cox.args(["get", "--raw=/healthz"]).env("KUBECONFIG", dir.path().join("config")))
     };
     assert_eq!(get(&certificate).unwrap().trim(), "ok");
-    let other = self_signed("127.0.0.1").self_signed(&KeyPair::generate().unwrap()).unwrap();
+    let other =
+        self_signed("127.0.0.1").self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap();
     let error = format!("{:#}", get(&other).unwrap_err());
     assert!(error.contains("x509: certificate signed by unknown authority"), "{error}");
 }

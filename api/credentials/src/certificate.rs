@@ -278,7 +278,7 @@ pub fn public_key_hash(certificate: &CertificateDer<'_>) -> Result<String, PkiEr
 }
 
 fn new_key() -> Result<KeyPair, PkiError> {
-    KeyPair::generate().map_err(|e| PkiError::Key(e.to_string()))
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| PkiError::Key(e.to_string()))
 }
 
 /// A distinguished name: organizations, then the common name.

@@ -104,7 +104,7 @@ fn ip_address(bytes: &[u8]) -> Result<IpAddr, String> {
 /// Makes a key and a request for its certificate, both PEM: what a node sends to be let in.
 pub fn generate(profile: &Profile) -> Result<(String, String), PkiError> {
     let failed = |e: rcgen::Error| PkiError::Sign { subject: profile.common_name.clone(), why: e.to_string() };
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let mut params = rcgen::CertificateParams::new(profile.names.clone()).map_err(failed)?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     if let Some(organization) = profile.organizations.first() {

@@ -34,7 +34,9 @@ pub struct MachineKey(KeyPair);
 impl MachineKey {
     /// Generates a key and returns it as PEM.
     pub fn generate() -> Result<String, PkiError> {
-        KeyPair::generate().map(|key| key.serialize_pem()).map_err(|error| PkiError::Key(error.to_string()))
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map(|key| key.serialize_pem())
+            .map_err(|error| PkiError::Key(error.to_string()))
     }
 
     /// Loads a key, which may be one that upstream's kubelet wrote.

@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_key_proves_itself_by_the_uid() {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let public = rcgen::PublicKeyData::subject_public_key_info(&key);
         let signed = rcgen::SigningKey::sign(&key, b"uid").unwrap();
         assert_eq!(proves(&public, b"uid", &signed), Ok(()));

@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn a_pair_is_of_one_key() {
         let [(own, key), (_, other)] = [0, 1].map(|_| {
-            let key = rcgen::KeyPair::generate().unwrap();
+            let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             let certificate = rcgen::CertificateParams::new(vec!["x".to_owned()]).unwrap().self_signed(&key).unwrap();
             (blocks(&certificate.pem()), blocks(&key.serialize_pem()))
         });

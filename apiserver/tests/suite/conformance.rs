@@ -163,7 +163,8 @@ async fn trust_bundles_support_all_verbs() {
 
 #[tokio::test]
 async fn pod_certificate_requests_support_all_verbs() {
-    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    let (key, mut params) =
+        (KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), CertificateParams::default());
     params.distinguished_name = DistinguishedName::new();
     let stub = STANDARD.encode(params.serialize_request(&key).unwrap().der());
     let start = jiff::Timestamp::now().as_second();

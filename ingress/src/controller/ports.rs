@@ -292,7 +292,7 @@ async fn serve_metrics(listener: TcpListener, proxy: Proxy, stop: CancellationTo
 
 /// A self-signed certificate, for hosts that have none.
 pub(crate) fn fallback_certificate() -> Result<Arc<CertifiedKey>> {
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = rcgen::CertificateParams::new(["ingress.invalid".to_owned()])?;
     params.distinguished_name.push(rcgen::DnType::CommonName, "Coxswain Ingress fallback certificate");
     let certificate = params.self_signed(&key)?;

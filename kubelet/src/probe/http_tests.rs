@@ -156,7 +156,7 @@ async fn a_silent_server_fails_a_probe() {
 }
 
 fn acceptor(protocols: &[&[u8]]) -> TlsAcceptor {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = rcgen::CertificateParams::default().self_signed(&key).unwrap();
     let builder = rustls::ServerConfig::builder_with_provider(Arc::new(tls_provider::ring()));
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();

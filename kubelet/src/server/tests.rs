@@ -43,12 +43,12 @@ impl Listening {
         let dir = tempfile::tempdir().unwrap();
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = authority.self_signed(&key).unwrap();
         std::fs::write(dir.path().join("ca.crt"), certificate.pem()).unwrap();
         let mut client = CertificateParams::default();
         client.distinguished_name.push(DnType::CommonName, "kube-apiserver-kubelet-client");
-        let own = KeyPair::generate().unwrap();
+        let own = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let signed = client.signed_by(&own, &Issuer::new(authority, key)).unwrap();
         let known = (signed.der().clone(), PrivatePkcs8KeyDer::from(own.serialize_der()).into());
         let mut config = Config::new("n1", "127.0.0.1".parse().unwrap(), dir.path());
@@ -64,9 +64,9 @@ impl Listening {
     }
 
     async fn connect(&self, identity: Option<&Identity>) -> TlsStream<TcpStream> {
-        let builder =
-            rustls::ClientConfig::builder_with_provider(tls_provider::ring().into()).with_safe_default_protocol_versions();
-        let builder = builder.unwrap().dangerous().with_custom_certificate_verifier(client::tls::any_server());
+        let builder = rustls::ClientConfig::builder_with_provider(tls_provider::ring().into());
+        let builder = builder.with_safe_default_protocol_versions().unwrap();
+        let builder = builder.dangerous().with_custom_certificate_verifier(client::tls::any_server());
         let config = match identity {
             Some((certificate, key)) => {
                 builder.with_client_auth_cert(vec![certificate.clone()], key.clone_key()).unwrap()

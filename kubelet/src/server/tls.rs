@@ -36,8 +36,10 @@ pub(super) fn server_config(config: &Config) -> anyhow::Result<rustls::ServerCon
 
 fn self_signed(config: &Config) -> anyhow::Result<Arc<CertifiedKey>> {
     let names = vec![config.node_name.clone(), config.node_ip.to_string()];
-    let made = rcgen::generate_simple_self_signed(names).context("creating a self-signed certificate")?;
-    let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("creating a key")?;
+    let made = rcgen::CertificateParams::new(names).and_then(|params| params.self_signed(&pair));
+    let made = made.context("creating a self-signed certificate")?;
+    let key = PrivateKeyDer::try_from(pair.serialize_der())
         .map_err(|e| anyhow::anyhow!("using the key of a self-signed certificate: {e}"))?;
-    server::tls::certified_key(vec![made.cert.der().clone()], key).context("using a self-signed certificate")
+    server::tls::certified_key(vec![made.der().clone()], key).context("using a self-signed certificate")
 }

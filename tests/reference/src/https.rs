@@ -78,7 +78,11 @@ async fn handle<R: Future<Output = Option<String>>>(
 
 /// The acceptor, and its CA in PEM.
 fn tls() -> Result<(TlsAcceptor, String)> {
-    let (ca_key, key, mut ca) = (KeyPair::generate()?, KeyPair::generate()?, CertificateParams::default());
+    let (ca_key, key, mut ca) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        CertificateParams::default(),
+    );
     ca.distinguished_name.push(DnType::CommonName, "test server CA");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let pem = ca.self_signed(&ca_key)?.pem();

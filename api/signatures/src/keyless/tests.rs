@@ -40,7 +40,11 @@ fn prefixed(bytes: &[u8]) -> Vec<u8> {
 
 impl Instance {
     fn new() -> Self {
-        let (mut params, key, log) = (CertificateParams::default(), KeyPair::generate().unwrap(), testing::key());
+        let (mut params, key, log) = (
+            CertificateParams::default(),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            testing::key(),
+        );
         (params.is_ca, params.key_usages) =
             (IsCa::Ca(BasicConstraints::Unconstrained), vec![KeyUsagePurpose::KeyCertSign]);
         let valid = json!({"start": "2020-01-01T00:00:00Z"});
@@ -66,7 +70,8 @@ impl Instance {
 
     /// A certificate in PEM with its signed certificate timestamp (RFC 6962), and its key.
     fn certificate(&self) -> (String, PrivateKey) {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let (mut params, key) =
+            (CertificateParams::default(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         (params.not_before, params.not_after) = (date_time_ymd(2024, 1, 1), date_time_ymd(2024, 1, 2));
         params.subject_alt_names = vec![SanType::Rfc822Name(SUBJECT.try_into().unwrap())];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

@@ -18,7 +18,8 @@ fn now() -> Timestamp {
 }
 
 fn authenticator(ca: &Authority) -> Authenticator {
-    let keys = Keys::from_pem(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes(), &[]).unwrap();
+    let generated = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let keys = Keys::from_pem(generated.serialize_pem().as_bytes(), &[]).unwrap();
     let certificates = ClientCertificates::new(&[ca.der().clone()]).unwrap();
     Authenticator::new(certificates, Arc::new(Tokens::with_defaults(keys)))
 }

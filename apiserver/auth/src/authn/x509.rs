@@ -207,7 +207,8 @@ mod tests {
 
     #[test]
     fn a_cached_certificate_expires_with_its_intermediate() {
-        let [root_key, middle_key, leaf_key] = [(); 3].map(|()| KeyPair::generate().unwrap());
+        let generate = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
+        let [root_key, middle_key, leaf_key] = [(); 3].map(|()| generate().unwrap());
         let root_params = params("root", IsCa::Ca(BasicConstraints::Unconstrained), 2040);
         let root = root_params.self_signed(&root_key).unwrap();
         let middle_params = params("middle", IsCa::Ca(BasicConstraints::Unconstrained), 2030);

@@ -314,7 +314,8 @@ fn ensure_keys(directory: &Path) -> Result<Keys, PkiError> {
     let secret = match files::read(&secret_path)? {
         Some(secret) => secret,
         None => {
-            let key = rcgen::KeyPair::generate().map_err(|e| PkiError::Key(e.to_string()))?;
+            let generated = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
+            let key = generated.map_err(|e| PkiError::Key(e.to_string()))?;
             files::write(&secret_path, &key.serialize_pem())?;
             key.serialize_pem()
         }

@@ -14,7 +14,8 @@ fn now() -> Timestamp {
 }
 
 pub(crate) fn tokens() -> Tokens {
-    Tokens::with_defaults(Keys::from_pem(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes(), &[]).unwrap())
+    let generated = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    Tokens::with_defaults(Keys::from_pem(generated.serialize_pem().as_bytes(), &[]).unwrap())
 }
 
 pub(crate) fn cluster() -> Cluster {
@@ -208,10 +209,10 @@ fn requests_are_checked() {
 #[test]
 fn older_and_foreign_keys_verify() {
     let cluster = cluster();
-    let old = rcgen::KeyPair::generate().unwrap();
+    let old = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let before = Tokens::with_defaults(Keys::from_pem(old.serialize_pem().as_bytes(), &[]).unwrap());
     let token = token_of(&before, &cluster, request(json!({})));
-    let new = rcgen::KeyPair::generate().unwrap().serialize_pem();
+    let new = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
     let keys = Keys::from_pem(new.as_bytes(), &[old.public_key_pem().as_bytes()]).unwrap();
     let after = Tokens::with_defaults(keys);
     assert!(after.verify(&token, &[], now(), &cluster).unwrap().is_some());
@@ -252,7 +253,7 @@ fn tokens_in_secrets_live_as_long_as_the_secret() {
 #[test]
 fn a_secrets_token_outlives_its_signing_key_but_not_its_account() {
     use base64::Engine as _;
-    let [old, new] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
+    let [old, new] = [(); 2].map(|()| rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let [namespace, secret, account, account_uid] = ["ns", "s", "robot", "sa-uid"].map(str::to_owned);
     let subject = legacy::Subject { account, account_uid, secret, namespace };
     let token = legacy::issue(&subject, &Keys::from_pem(old.serialize_pem().as_bytes(), &[]).unwrap()).unwrap();

@@ -38,9 +38,13 @@ fn only_a_cluster_link_accepts_an_expired_root() {
     root.distinguished_name.push(rcgen::DnType::CommonName, "root");
     (root.is_ca, root.not_after) =
         (rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained), rcgen::date_time_ymd(2001, 1, 1));
-    let root = rcgen::CertifiedIssuer::self_signed(root, rcgen::KeyPair::generate().unwrap()).unwrap();
+    let root = rcgen::CertifiedIssuer::self_signed(
+        root,
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    )
+    .unwrap();
     let leaf = rcgen::CertificateParams::new(["hook.ns.svc".to_owned()]).unwrap();
-    let leaf = leaf.signed_by(&rcgen::KeyPair::generate().unwrap(), &root).unwrap();
+    let leaf = leaf.signed_by(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), &root).unwrap();
     let verifier = || Verifier::only(vec![root.der().clone()]);
     let error = verifier().verify_server_cert(leaf.der(), &[], &name, &[], now).unwrap_err().to_string();
     assert!(trust::rejection(&error).unwrap().contains("certificate has expired"), "{error}");

@@ -114,7 +114,8 @@ impl<'a> Attempt<'a> {
     }
 
     async fn start(&self) -> Result<(Order, String), Failed> {
-        let key = rcgen::KeyPair::generate().map_err(anyhow::Error::from)?.serialize_pem();
+        let key =
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(anyhow::Error::from)?.serialize_pem();
         let pending = PendingOrder { names: self.fingerprint(), key, url: None, started: crate::now() };
         self.store.update(&|ledger| ledger.set_order(self.secret, pending.clone())).await?;
         let identifiers: Vec<Identifier> = self.names.iter().cloned().map(Identifier::Dns).collect();

@@ -89,7 +89,7 @@ async fn an_order_that_an_earlier_request_has_finalized_gives_its_certificate() 
     let builder = Account::builder_with_http(Box::new(Finalized::default()));
     let account = builder.from_parts(String::new(), key, "https://ca/dir".to_owned()).await.unwrap();
     let mut order = account.order("https://ca/order".to_owned()).await.unwrap();
-    let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
     let chain = poll::scope(finalize(&mut order, &["a.test".to_owned()], &key)).await;
     assert_eq!(chain.ok().as_deref(), Some("\"chain\""));
 }

@@ -229,11 +229,11 @@ fn parameters(name: &str) -> CertificateParams {
 fn ca(name: &str) -> Ca {
     let mut parameters = parameters(name);
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap()
+    CertifiedIssuer::self_signed(parameters, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap()
 }
 
 fn issue(parameters: &CertificateParams, ca: &Ca) -> Arc<CertifiedKey> {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let chain = vec![parameters.signed_by(&key, ca).unwrap().der().clone()];
     server::tls::certified_key(chain, key.serialize_der().try_into().unwrap()).unwrap()
 }
@@ -378,7 +378,7 @@ async fn a_verified_backend_shares_no_connection_with_an_unverified_route() {
         }
     });
     cluster.endpoints("secure", &[backend.await]);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let pem = parameters("proxy").signed_by(&key, &ours).unwrap().pem();
     let secret = data(&[("ca.crt", &ours.pem()), ("tls.crt", &pem), ("tls.key", &key.serialize_pem())]);
     cluster.secret("ca", Usage::BackendTls, &secret);
@@ -393,7 +393,8 @@ async fn a_backends_chain_is_verified_to_the_given_depth() {
     let below = |name: &str, issuer: &Ca| {
         let mut parameters = parameters(name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        CertifiedIssuer::signed_by(parameters, KeyPair::generate().unwrap(), issuer).unwrap()
+        CertifiedIssuer::signed_by(parameters, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), issuer)
+            .unwrap()
     };
     let upper = below("upper", &root);
     let lower = below("lower", &upper);

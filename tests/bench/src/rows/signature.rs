@@ -24,7 +24,11 @@ pub async fn added_to_start(target: &Target) -> Result<Figure> {
     let image = Image::named(&name).busybox()?.command(&["sh", "-c", "trap 'exit 0' TERM; sleep 100000 & wait"]);
     let registry = Registry::start(&cluster.network, cluster.home())?;
     registry.push(&cluster.network, &image, "signed:1", cluster.home())?;
-    let (pair, private, public) = (rcgen::KeyPair::generate()?, cluster.home().join("key"), cluster.home().join("pub"));
+    let (pair, private, public) = (
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        cluster.home().join("key"),
+        cluster.home().join("pub"),
+    );
     fs::write(&private, pair.serialize_pem())?;
     fs::write(&public, pair.public_key_pem())?;
     run(cluster.cox(&["image", "sign", &name]).arg("--key").arg(&private))?;

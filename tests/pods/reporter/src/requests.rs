@@ -21,7 +21,7 @@ const GRPC_PREFIX: usize = 7;
 
 /// Its certificate is self-signed, and for no real name.
 pub fn acceptor() -> Result<TlsAcceptor> {
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = rcgen::CertificateParams::new(["reporter.invalid".to_owned()])?.self_signed(&key)?;
     let config = ServerConfig::builder_with_provider(Arc::new(tls_provider::ring()))
         .with_safe_default_protocol_versions()?
