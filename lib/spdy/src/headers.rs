@@ -143,8 +143,11 @@ impl Decoder {
             return block.get(2..);
         }
         let words = dictionary();
-        self.window[..words.len()].copy_from_slice(&words);
-        self.position = words.len();
+        // miniz lets a match refer only to what it has inflated, so the dictionary is fed to it as a stored block.
+        let length = u16::try_from(words.len()).ok()?;
+        let stored = [&[0][..], &length.to_le_bytes(), &(!length).to_le_bytes(), &words].concat();
+        let flags = inflate_flags::TINFL_FLAG_HAS_MORE_INPUT;
+        (_, _, self.position) = decompress(&mut self.inner, &stored, &mut self.window, 0, flags);
         block.get(6..)
     }
 }
@@ -247,6 +250,14 @@ mod tests {
             b = (b + a) % 65_521;
         }
         assert_eq!((words.len(), (b << 16) | a), (1423, 0xe3c6_a7c2));
+    }
+
+    #[test]
+    fn a_block_may_refer_to_the_dictionary() {
+        // From zlib, with the dictionary preset.
+        let block = b"\x78\xf9\xe3\xc6\xa7\xc2\x02\xa6\x23\x46\x2c\x85\x09\x17\xc2\x15\x00\x00\x00\x00\xff\xff";
+        let expected = vec![("content-type".to_owned(), "text/plain".to_owned())];
+        assert_eq!(Decoder::default().decode(block), Some(expected));
     }
 
     #[test]
