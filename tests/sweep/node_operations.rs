@@ -104,14 +104,14 @@ fn change_folders(node: &mut Node, faults: &Faults<'_>) -> Result<()> {
 /// The node has no file descriptors for some seconds, and later cannot read a manifest until it is repaired.
 fn outlast_longer_faults(node: &mut Node) -> Result<()> {
     node.site.shell(1, &without_descriptors("$(cat cox.pid)", "sleep 4"))?;
-    node.site
-        .shell(1, "cd kubelet/manifests; ln -s static.json .loop; cp static.json .kept; mv -T .loop static.json")?;
+    let to_loop = "cp static.json .kept; ln -s .loop .loop; ln -s .loop .link; mv -T .link static.json";
+    node.site.shell(1, &format!("cd kubelet/manifests; {to_loop}"))?;
     wait_for("the real error in `cox status`", TIMEOUT, || {
         let status = node.site.cox("status")?;
         ensure!(status.contains("static.json") && status.contains("Too many levels of symbolic links"), "{status}");
         Ok(Some(()))
     })?;
-    node.site.shell(1, "cd kubelet/manifests; mv -T .kept static.json").map(drop)
+    node.site.shell(1, "cd kubelet/manifests; mv -T .kept static.json; rm .loop").map(drop)
 }
 
 #[test]
