@@ -124,6 +124,7 @@ fn a_node_survives_a_sample_of_failed_calls() -> Result<()> {
         "* open docker/enabled.json",
         "* stat kubelet/manifests",
         "* stat history/changes/*.seg",
+        "server open /proc/self/mountinfo",
     ];
     let operations: [(_, &[&str]); 5] = [
         (&RESTART, &at_restart),

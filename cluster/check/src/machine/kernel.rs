@@ -1,7 +1,7 @@
 //! Reads what the kernel offers. It loads no module.
 
 use std::fs::{self, File};
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use kubelet_runtime::cgroup::Layout;
@@ -62,9 +62,10 @@ fn is_occupied(group: &Path) -> bool {
 }
 
 /// `None` if no cgroups are mounted.
-pub fn cgroups() -> Option<Cgroups> {
+pub fn cgroups() -> io::Result<Option<Cgroups>> {
     let is_read_only = |path: &PathBuf| statvfs(path).is_ok_and(|stat| stat.flags().contains(FsFlags::ST_RDONLY));
-    Some(match Layout::detect().ok()? {
+    let Some(layout) = util::fs::optional(Layout::detect())? else { return Ok(None) };
+    Ok(Some(match layout {
         Layout::V1 { controllers, .. } => Cgroups {
             version: 1,
             is_root_occupied: false,
@@ -75,8 +76,10 @@ pub fn cgroups() -> Option<Cgroups> {
             version: 2,
             // A container's main program empties the group when it starts.
             is_root_occupied: is_occupied(&root) && matches!(container_init::is_main_program(), Ok(false)),
-            controllers: read(root.join("cgroup.controllers"))?.split_whitespace().map(str::to_owned).collect(),
+            controllers: (fs::read_to_string(root.join("cgroup.controllers"))?.split_whitespace())
+                .map(str::to_owned)
+                .collect(),
             read_only: Some(root).filter(is_read_only),
         },
-    })
+    }))
 }

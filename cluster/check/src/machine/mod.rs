@@ -26,6 +26,7 @@ use crate::settings::Start;
 
 /// The checks whose errors last until the node is restarted.
 const LASTING: [&str; 3] = ["kernel", "cgroups", "data-dir"];
+const CHECK_AGAIN: &str = "run `cox check` to see whether the error lasts";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Depth {
@@ -96,7 +97,10 @@ fn system(layout: &Layout, kubelet: &kubelet::Settings, node: &NodeArgs, depth: 
         let message = "the container is not privileged, so the node will not start";
         findings.push(Finding::error("kernel", message, "run it with --privileged"));
     }
-    findings.extend(plan::kernel::cgroups(kernel::cgroups().as_ref()));
+    match kernel::cgroups() {
+        Ok(facts) => findings.extend(plan::kernel::cgroups(facts.as_ref())),
+        Err(error) => findings.push(unreadable("cgroups", depth, format!("read the cgroups: {error}"), CHECK_AGAIN)),
+    }
     if has_own_runtime {
         findings.extend(nvidia::gather(&node.core.runtime_handler).as_ref().map(plan::nvidia::judge));
     }
@@ -106,9 +110,18 @@ fn system(layout: &Layout, kubelet: &kubelet::Settings, node: &NodeArgs, depth: 
     }
     match storage::gather(layout, kubelet) {
         Ok(facts) => findings.extend(plan::storage::judge(&facts, has_own_runtime)),
-        Err(error) => findings.push(Finding::error("data-dir", format!("{error:#}"), "pass another --data-dir")),
+        Err(error) => findings.push(unreadable("data-dir", depth, format!("{error:#}"), "pass another --data-dir")),
     }
     findings
+}
+
+/// A check whose facts could not be read. At a start that is only a warning: an error would stay in `cox status` until
+/// the next start, and the components report what they cannot read themselves.
+fn unreadable(check: &'static str, depth: Depth, cause: String, fix: &str) -> Finding {
+    match depth {
+        Depth::Quick => Finding::warning(check, cause, CHECK_AGAIN),
+        Depth::Full => Finding::error(check, cause, fix),
+    }
 }
 
 fn tunnel_facts(machine: &Machine) -> plan::tunnel::Facts {

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use datadir::layout::Layout;
 use nix::sys::statvfs::{FsFlags, statvfs};
 
@@ -38,8 +38,10 @@ pub fn gather(layout: &Layout, kubelet: &kubelet::Settings) -> Result<Facts> {
 
 /// The directory itself or the closest parent that exists, without symbolic links.
 fn nearest_directory(path: &Path) -> Result<PathBuf> {
-    let found = path.ancestors().find_map(|path| path.canonicalize().ok());
-    let found = found.with_context(|| format!("no parent of {} exists", path.display()))?;
-    ensure!(util::fs::is_dir(&found)?, "{} is not a directory", found.display());
-    Ok(found)
+    for candidate in path.ancestors() {
+        let Some(found) = util::fs::metadata(candidate)? else { continue };
+        ensure!(found.is_dir(), "{} is not a directory", candidate.display());
+        return candidate.canonicalize().with_context(|| format!("resolve {}", candidate.display()));
+    }
+    bail!("no parent of {} exists", path.display())
 }
