@@ -100,6 +100,20 @@ fn losing_only_the_servers_stops_no_app() {
 }
 
 #[test]
+#[ignore = "long; needs root, 3 nodes"]
+fn a_lease_that_cannot_be_written_stops_the_app_only_when_its_node_is_cut_off() {
+    on_cluster(TWO_AGENTS, |site| {
+        let standby = start_app(site, "automatic")?;
+        // No file can replace a directory. A renewal may create its file again before that is there.
+        let block = "for _ in 1 2 3; do rm -rf $name; ! mkdir $name || break; done";
+        site.shell(HOME, &format!("cd /run/cox/leases/*/*-*; for name in server standby; do {block}; done"))?;
+        check_undisturbed(site, OUTAGE_SECONDS)?;
+        site.machines.unplug(HOME)?;
+        check_failed_over(site, &APP, standby)
+    });
+}
+
+#[test]
 #[ignore = "long; needs root, 4 nodes"]
 fn losing_only_the_standby_stops_no_app_and_the_copy_is_rebuilt() {
     on_cluster(THREE_AGENTS, |site| {

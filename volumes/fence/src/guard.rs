@@ -3,13 +3,15 @@
 //!
 //! It kills and does not freeze, because several things thaw a Pod, among them its graceful termination.
 //!
-//! It remembers the leases and their Pods. While it cannot read them, it enforces what it read last.
+//! It remembers the leases and their Pods. While it cannot read them, it enforces what it read last. Its own renewals
+//! count even if it cannot write them.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::process::{CommandExt as _, parent_id};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -19,9 +21,10 @@ use kubelet::Config;
 use kubelet_runtime::cgroup::{Layout, kill_all};
 use nix::sys::signal::SigSet;
 use volume_transfer::node::{TlsConnector, connect_directly};
+use volume_transfer::standby::LEASE_DURATION;
 
 use crate::group::Group;
-use crate::lease::{self, Grantor, Lease};
+use crate::lease::{self, Fence, Grantor, Lease};
 
 /// The first argument with which `cox` runs [`main`].
 pub const COMMAND: &str = "lease-guard";
@@ -33,6 +36,8 @@ const LONGEST_WAIT: Duration = Duration::from_millis(500);
 const READ_ATTEMPTS: usize = 3;
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 const RENEW_TIMEOUT: Duration = Duration::from_secs(4);
+/// Several for each lease that a node can have.
+const MAX_QUEUED_RENEWALS: usize = 1024;
 
 /// Starts a guard for the leases in `dir`. An earlier one exits when this one is at work.
 pub(crate) fn spawn(config: &Config, dir: &Path) -> Result<Child> {
@@ -79,7 +84,8 @@ fn run(dir: &Path, tls: [PathBuf; 3]) -> Result<()> {
     unsafe { nix::libc::setpriority(nix::libc::PRIO_PROCESS, 0, -20) };
     let (layout, parent, own) = (Layout::detect()?, parent_id(), std::process::id());
     let (runtime, renewed) = (tokio::runtime::Builder::new_current_thread().enable_all().build()?, dir.to_owned());
-    std::thread::Builder::new().spawn(move || runtime.block_on(keep_renewing(&renewed, &tls)))?;
+    let (sender, renewals) = sync_channel(MAX_QUEUED_RENEWALS);
+    std::thread::Builder::new().spawn(move || runtime.block_on(keep_renewing(&renewed, &tls, &sender)))?;
     let (mut leases, mut is_owner) = (BTreeMap::new(), false);
     while !is_owner || owner(dir).map_or(true, |owner| owner == Some(own)) {
         let is_orphan = parent_id() != parent;
@@ -88,6 +94,9 @@ fn run(dir: &Path, tls: [PathBuf; 3]) -> Result<()> {
         if is_current && !is_owner {
             lease::replace(&dir.join(OWNER), own.to_string().as_bytes())?;
             is_owner = true;
+        }
+        for Renewal { lease, end } in renewals.try_iter() {
+            leases.entry(lease).and_modify(|known| known.end = known.end.max(end));
         }
         let mut wait = LONGEST_WAIT;
         for Known { end, pods } in leases.values_mut() {
@@ -143,25 +152,38 @@ fn refresh(known: &mut BTreeMap<PathBuf, Known>, dir: &Path, layout: &Layout) ->
     is_current
 }
 
-async fn keep_renewing(dir: &Path, [authority, certificate, key]: &[PathBuf; 3]) {
+/// A grant of the standby's node.
+struct Renewal {
+    lease: PathBuf,
+    end: Duration,
+}
+
+/// What cannot be read stays as it was read last.
+async fn keep_renewing(dir: &Path, [authority, certificate, key]: &[PathBuf; 3], granted: &SyncSender<Renewal>) {
+    let (mut tls, mut fences) = (None, BTreeMap::new());
     loop {
         let next = tokio::time::Instant::now() + RENEW_INTERVAL;
         // The files are read each time, because the certificate is renewed.
-        if let Ok(tls) = kubelet::sharing::connector(authority, certificate, key)
-            && let Ok(leases) = Lease::all(dir)
-        {
-            let renewals = leases.iter().map(|lease| tokio::time::timeout(RENEW_TIMEOUT, renew(lease, &tls)));
-            futures::future::join_all(renewals).await;
+        tls = kubelet::sharing::connector(authority, certificate, key).ok().or(tls);
+        if let Ok(leases) = Lease::all(dir) {
+            let with_fence = |lease: Lease| lease.fence().or(fences.remove(&lease.0)).map(|fence| (lease.0, fence));
+            fences = leases.into_iter().filter_map(with_fence).collect();
+        }
+        if let Some(tls) = &tls {
+            let renewals = fences.iter().map(|(lease, fence)| renew(Lease(lease.clone()), fence, tls, granted));
+            futures::future::join_all(renewals.map(|renewal| tokio::time::timeout(RENEW_TIMEOUT, renewal))).await;
         }
         tokio::time::sleep_until(next).await;
     }
 }
 
-async fn renew(lease: &Lease, tls: &TlsConnector) -> Result<()> {
-    let (fence, asked) = (lease.fence().context("the lease has no fence")?, lease::now());
-    let query = Query::default().with("set", &fence.set).with("lease", &fence.lease);
+async fn renew(lease: Lease, fence: &Fence, tls: &TlsConnector, granted: &SyncSender<Renewal>) -> Result<()> {
+    let (query, asked) = (Query::default().with("set", &fence.set).with("lease", &fence.lease), lease::now());
     connect_directly(tls, &fence.standby, "fetch", &query).await?.receive(&|_| ()).await?;
-    Ok(lease.grant(Grantor::Standby, asked)?)
+    let sent = granted.try_send(Renewal { lease: lease.0.clone(), end: asked + LEASE_DURATION });
+    // `cox` and the next guard read the file.
+    lease.grant(Grantor::Standby, asked)?;
+    Ok(sent?)
 }
 
 #[cfg(test)]

@@ -111,7 +111,13 @@ pub fn set(kubelet: &Inspector, volumes: &[String], fence: Option<&Fence>) -> Re
 fn enforce(kubelet: &Inspector, guard: &mut Option<Guard>) -> Result<Vec<Fence>> {
     let (config, mut fences, mut outcome) = (kubelet.config(), Vec::new(), Ok(()));
     let dir = lease::directory_of(&config.stored_pods_dir());
-    for fence in stored(config)? {
+    let known = match stored(config) {
+        Ok(known) => known,
+        Err(error) if Lease::all(&dir)?.is_empty() => return Err(error),
+        // The leases that were published still need their guard.
+        Err(error) => return keep_guard(config, guard, &dir).and(Err(error)),
+    };
+    for fence in known {
         // A fence that fails stays, and the others still get their guard.
         let published = publish(kubelet, &fence);
         if !matches!(published, Ok(false)) {
@@ -189,17 +195,18 @@ async fn enforce_now(kubelet: &Inspector) -> Result<Vec<Fence>> {
 
 /// Runs while the kubelet does. Without a fence it wakes no timer.
 pub async fn run(kubelet: Inspector) {
-    let api = Objects::new(kubelet.client()).with_timeout(SERVER_TIMEOUT);
+    let (api, mut fences) = (Objects::new(kubelet.client()).with_timeout(SERVER_TIMEOUT), Vec::new());
     loop {
         let (config, enforced) = (kubelet.config(), enforce_now(&kubelet).await);
-        let fences = match config.failures.track("enforce the leases of volumes", enforced) {
-            Some(fences) if fences.is_empty() => {
+        fences = match config.failures.track("enforce the leases of volumes", enforced) {
+            Some(none) if none.is_empty() => {
+                fences = none;
                 ADDED.notified().await;
                 continue;
             }
             Some(fences) => fences,
             // One fence's failure must not let the leases of the others end.
-            None => stored(config).unwrap_or_default(),
+            None => stored(config).unwrap_or(fences),
         };
         let renewals = futures::future::join_all(fences.iter().map(|fence| renew(config, &api, fence))).await;
         for error in renewals.into_iter().filter_map(Result::err) {
