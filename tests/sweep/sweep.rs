@@ -75,6 +75,8 @@ impl Faults<'_> {
             return Ok(true);
         }
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        // nix has its own words for this error.
+        let printed = printed.replace("EIO: I/O error", "Input/output error");
         let is_named = self.injected()?.iter().filter_map(|it| it.rsplit(": ").next()).any(|it| printed.contains(it));
         ensure!(is_named && !printed.contains("panicked"), "the command does not name the real error: {printed}");
         Ok(false)

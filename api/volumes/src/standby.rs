@@ -21,7 +21,7 @@ pub const DEFAULT_INTERVAL_SECONDS: u64 = 30;
 pub const MAX_INTERVAL_SECONDS: u64 = 3600;
 /// A copy is behind when it is this much older than its interval.
 pub const MAX_DELAY_SECONDS: u64 = 30;
-/// An automatic failover does not use a copy that is this much older than its interval.
+/// An automatic failover does not use a copy that was this much older than its interval when the node was lost.
 pub const MAX_AUTOMATIC_DELAY_SECONDS: u64 = 600;
 
 /// `GET ?namespace` returns a [`Listing`] to those who may list that namespace's claims. It is below `/cox/monitor/`.

@@ -19,6 +19,7 @@ use crate::archive::{Inventory, Unpacker, read_volume};
 /// The directory in `storage/` for marks and incomplete copies.
 const WORK: &str = ".transfers";
 
+#[derive(Clone, Copy)]
 pub struct Copies<'a> {
     pub host: &'a Host,
     pub volume: &'a str,
@@ -107,6 +108,16 @@ impl Copies<'_> {
         self.mark()?;
         rename(&self.work("new").join(self.volume), &self.path())?;
         Ok(aside)
+    }
+
+    /// Whether an earlier attempt of this transfer has put its copy in place, and that is on the disk.
+    pub fn is_installed(&self) -> Result<bool> {
+        // An empty directory may be the one that the copy was to replace.
+        if !self.is_marked()? || !self.exists()? || is_empty_directory(&self.path())? {
+            return Ok(false);
+        }
+        sync_parent(&self.path()).with_context(|| format!("sync {}", self.host.storage.display()))?;
+        Ok(true)
     }
 
     /// Gives the staged copy of `original` this volume's name, unless an earlier attempt has done that.
@@ -288,6 +299,18 @@ mod tests {
         of("c").discard(false).unwrap();
         assert_eq!(content(), None);
         assert_eq!(fs::read_dir(host.storage.join(WORK)).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn only_the_copy_of_this_transfer_counts_as_installed() {
+        let dir = tempfile::tempdir().unwrap();
+        let host = host(dir.path());
+        let of = |id| Copies { host: &host, volume: "pvc-1", id };
+        fs::create_dir_all(of("a").path()).unwrap();
+        of("a").mark().unwrap();
+        assert!(!of("a").is_installed().unwrap());
+        receive(&host, "a", "first");
+        assert!(of("a").is_installed().unwrap() && !of("b").is_installed().unwrap());
     }
 
     #[test]

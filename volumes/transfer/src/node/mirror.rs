@@ -147,18 +147,22 @@ pub(super) fn receive(all: &[Copies<'_>], set: &str, client: &Channel, source: &
     install(all, trailers)
 }
 
-/// Makes volumes of the standby copy of `set`.
+/// Makes volumes of the standby copy of `set`. It can be repeated after an error.
 pub(super) fn promote(all: &[Copies<'_>], set: &str) -> Result<Value> {
     let Some(first) = all.first() else { bail!("no volume is named") };
     let Some(borrowed) = standby::borrow(first.host, set)? else { bail!("no standby copy is named") };
     ensure!(Head::read(&borrowed.dir)?.is_some(), "the node has no whole standby copy");
     let mirror = Mirror::open(&borrowed.dir)?;
+    let mut missing = Vec::new();
     for copies in all {
-        // An app without an attribute is better than none.
-        copies.stage_from(&mirror)?;
+        if !copies.is_installed()? {
+            // An app without an attribute is better than none.
+            copies.stage_from(&mirror)?;
+            missing.push(*copies);
+        }
     }
     borrowed.mark_promoted(first.id)?;
-    install(all, all.iter().map(|_| Trailer::default()).collect())
+    install(&missing, missing.iter().map(|_| Trailer::default()).collect())
 }
 
 fn stage(all: &[Copies<'_>], mirror: &Mirror) -> Result<()> {

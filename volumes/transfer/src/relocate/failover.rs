@@ -23,6 +23,8 @@ const OTHER_FAILOVER_TIMEOUT: Duration = Duration::from_secs(90);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(250);
+/// How long a node's step is retried. If it fails after that, the next failover waits for the lease all over again.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The oldest entry is dropped from [`State::former`]. Its data stays, and `cox volume list` shows it.
 const MAX_FORMER: usize = 8;
 
@@ -64,6 +66,27 @@ impl Candidate {
 /// Whether the machine of a volume's node counts as off. `None` stands for a node that was deleted.
 fn is_lost(node: Option<Node<'_>>) -> bool {
     node.is_none_or(|node| standby::is_down(node) || standby::is_out_of_service(node))
+}
+
+/// How old the copy was when its volumes' node was lost. The time since then adds nothing to what a failover loses.
+fn age_at_loss(copy: &CopyStatus, node: Option<Node<'_>>, now: jiff::Timestamp) -> u64 {
+    let ready = node.filter(|node| standby::is_down(*node)).and_then(|node| node.status().conditions().find("Ready"));
+    let since = ready.and_then(|ready| ready.last_transition_time().parse::<jiff::Timestamp>().ok());
+    let down = since.map_or(0, |since| now.duration_since(since).as_secs().max(0).unsigned_abs());
+    // A node that is cut off only from the servers goes on renewing its lease, and writing. The standby's node
+    // forgets the last renewal when it restarts.
+    copy.age_seconds.saturating_sub(down.min(copy.renewed_seconds_ago.unwrap_or(0)))
+}
+
+/// Repeats a step that is safe to repeat, until it succeeds or [`STEP_TIMEOUT`] has passed.
+async fn retry<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
+    let started = Instant::now();
+    loop {
+        match step().await {
+            Err(_) if started.elapsed() < STEP_TIMEOUT => tokio::time::sleep(POLL).await,
+            outcome => return outcome,
+        }
+    }
 }
 
 impl Session<'_> {
@@ -147,7 +170,8 @@ impl Session<'_> {
             }
             let limit = standby::interval_of(volume) + MAX_AUTOMATIC_DELAY_SECONDS;
             let hint = format!("`cox volume failover {claim} -n {}` uses it all the same", self.namespace);
-            ensure!(candidate.copy.age_seconds <= limit, "the standby copy is too old\nhint: {hint}");
+            let age = age_at_loss(&candidate.copy, node, jiff::Timestamp::now());
+            ensure!(age <= limit, "the standby copy is too old\nhint: {hint}");
         }
         if let Some(other) = self.companions(claim, &pods).await?.iter().find(|other| !claims.contains(other)) {
             bail!("its Pod also needs claim {other}, which has no standby copy on node {}", candidate.place.node);
@@ -221,12 +245,12 @@ impl Session<'_> {
             for &volume in &volumes {
                 self.renew(volume).await?;
                 let (hostname, path) =
-                    (objects::hostname(target).to_owned(), self.inspect(volume, to, false).await?.path);
+                    (objects::hostname(target).to_owned(), retry(|| self.inspect(volume, to, false)).await?.path);
                 let standby = Some(json!(after_failover(volume, home, candidate)).to_string());
                 commits.push((volume.metadata().name(), Commit { hostname, path, other: None, aside: true, standby }));
             }
             let query = self.query_of_all(&volumes).with("set", &candidate.place.set);
-            let promoted: Mirrored = self.kubelets.call(to, "promote", &query).await?;
+            let promoted: Mirrored = retry(|| self.kubelets.call(to, "promote", &query)).await?;
             promoted.volumes.iter().for_each(|changed| self.report_aside(to, changed));
             self.renew(volumes[0]).await?;
             self.stop(&claims, Some(home)).await?;
@@ -272,7 +296,8 @@ impl Session<'_> {
                 continue;
             }
             let query = Query::default().with("set", &place.set).with("lease", &lease.id);
-            ask(&self.api, &place.node, "revoke", &query).await.context("revoke the lease of the volume's node")?;
+            let revoked = retry(|| ask(&self.api, &place.node, "revoke", &query)).await;
+            revoked.context("revoke the lease of the volume's node")?;
         }
         if !wait.is_zero() {
             self.say(format!("waiting {} s for the lease of the volume's node to end", wait.as_secs()));
@@ -298,10 +323,11 @@ impl Session<'_> {
                 // As in any transfer, only a marked copy is touched, and only while the volume's node has its own.
                 let query = self.query(volume).with("aside", &true);
                 self.announce(volume, node, true).await?;
-                self.kubelets.call::<Changed>(node, "mark", &query).await?;
-                self.kubelets.call::<Changed>(home, "keep", &query).await?;
+                retry(|| self.kubelets.call::<Changed>(node, "mark", &query)).await?;
+                retry(|| self.kubelets.call::<Changed>(home, "keep", &query)).await?;
                 // After a failed attempt, the transfer's clean-up has set the data aside without recording where.
-                let discarded: Changed = self.kubelets.call(node, "discard", &query.with("earlier", &true)).await?;
+                let query = query.with("earlier", &true);
+                let discarded: Changed = retry(|| self.kubelets.call(node, "discard", &query)).await?;
                 let known = state_of(volume).unwrap_or_default().former;
                 discarded.aside.filter(|path| known.iter().all(|it| it.path != *path)).map(|path| aside.set(path));
             }
@@ -338,4 +364,25 @@ fn after_failover(volume: PersistentVolume<'_>, home: &str, candidate: &Candidat
     // The other copies are of another history than the volume from now on, so they must not replace it.
     let obsolete = place.into_iter().chain(earlier).filter(|place| *place != candidate.place).collect();
     State { obsolete, former, ..State::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_since_the_loss_of_a_node_does_not_make_its_copy_too_old() {
+        let now = jiff::Timestamp::constant(1000, 0);
+        for (reason, renewed_seconds_ago, expected) in [
+            (client::reachability::DOWN_REASON, None, 930),
+            (client::reachability::DOWN_REASON, Some(905), 30),
+            (client::reachability::DOWN_REASON, Some(100), 830),
+            ("NodeStatusUnknown", Some(905), 930),
+        ] {
+            let node = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown", "reason": reason,
+                "lastTransitionTime": "1970-01-01T00:01:40Z"}]}});
+            let copy = CopyStatus { age_seconds: 930, renewed_seconds_ago, ..CopyStatus::default() };
+            assert_eq!(age_at_loss(&copy, Some(Node::of(&node)), now), expected, "{reason} {renewed_seconds_ago:?}");
+        }
+    }
 }

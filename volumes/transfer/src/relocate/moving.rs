@@ -8,7 +8,7 @@ use util::size;
 use views::core::v1::{Node, PersistentVolume};
 use volume_api::standby::Phase;
 
-use super::state::Commit;
+use super::state::{self, Commit};
 use super::{Event, Session, find, plan, pods};
 use crate::between::Route;
 use crate::messages::{self, Changed, Inspected, Mirrored};
@@ -50,6 +50,15 @@ fn standby_on(moves: &[Move<'_>], node: &str) -> Option<String> {
     let place_of = |it: &Move<'_>| standby::state_of(it.volume).filter(|state| state.phase != Phase::Pending)?.place;
     let place = place_of(moves.first()?).filter(|place| place.node == node)?;
     moves.iter().all(|it| place_of(it).as_ref() == Some(&place)).then_some(place.set)
+}
+
+/// Fails while the standby's node has what an undone move built there. That shares its files with the standby, which
+/// gets no update until it is removed, and a new transfer would replace the only record of it.
+fn require_clean_standby(volume: PersistentVolume<'_>, nodes: &[Value]) -> Result<()> {
+    let standby = standby::state_of(volume).and_then(|state| state.place).map(|place| place.node);
+    let other = state::of(volume).and_then(|state| state.other).filter(|other| standby.as_ref() == Some(other));
+    let Some(node) = other.filter(|node| find(nodes, node).is_ok_and(Node::is_ready)) else { return Ok(()) };
+    bail!("node {node} has not cleaned up after the last transfer yet\nhint: run the command again")
 }
 
 impl Session<'_> {
@@ -109,6 +118,7 @@ impl Session<'_> {
             Some(source) if !source.is_ready() => Unavailable::NodeDown,
             Some(_) => match self.inspect(volume, home, true).await? {
                 Inspected { exists: true, bytes, entries, mirrors: can_send, .. } => {
+                    require_clean_standby(volume, nodes)?;
                     return Ok(Move { source, bytes, entries, can_mirror: mirrors && can_send, ..prepared });
                 }
                 _ => Unavailable::NoDirectory,
