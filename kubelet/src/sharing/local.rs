@@ -68,18 +68,18 @@ impl LocalTags {
         self.directory.join(object_name(tag, "")).with_extension("json")
     }
 
-    /// `None` also for a damaged record: the tag then counts as pulled.
+    /// `None` if the tag counts as pulled.
     ///
     /// # Errors
-    /// The file cannot be read.
+    /// The file cannot be read, or is damaged.
     pub fn get(&self, tag: &str) -> io::Result<Option<LocalTag>> {
         read(&self.path(tag))
     }
 
-    /// All records but the damaged ones.
+    /// All records.
     ///
     /// # Errors
-    /// The directory or a file cannot be read.
+    /// The directory or a file cannot be read, or a file is damaged.
     pub fn all(&self) -> io::Result<Vec<LocalTag>> {
         let paths = util::fs::list(&self.directory)?.into_iter().map(|entry| entry.path);
         let records = paths.filter(|path| path.extension().is_some_and(|it| it == "json"));
@@ -120,7 +120,11 @@ impl LocalTags {
 }
 
 fn read(path: &Path) -> io::Result<Option<LocalTag>> {
-    Ok(util::fs::read(path)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+    let damaged = |error: serde_json::Error| {
+        let hint = "delete it, and build or load the image again";
+        io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {error}; {hint}", path.display()))
+    };
+    util::fs::read(path)?.map(|bytes| serde_json::from_slice(&bytes).map_err(damaged)).transpose()
 }
 
 #[cfg(test)]
@@ -153,5 +157,7 @@ mod tests {
         let tags = LocalTags::new(directory.path());
         util::fs::create_dir_all(tags.path("app:1")).unwrap();
         assert!(tags.get("app:1").is_err() && tags.all().is_err());
+        fs::write(tags.path("app:2"), "{").unwrap();
+        assert!(tags.get("app:2").unwrap_err().to_string().contains("is damaged"));
     }
 }

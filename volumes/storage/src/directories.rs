@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::io::ErrorKind::{CrossesDevices, NotFound, QuotaExceeded, ResourceBusy, StorageFull};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -91,9 +92,11 @@ pub async fn remove(config: &Config, name: &str) -> Result<(), String> {
 pub(super) fn remove_now(path: &Path) -> Result<(), String> {
     let scratch = volume_image::scratch_path(path);
     remove_tree(&scratch)?;
-    // A mount point cannot be renamed, and its disk keeps the files.
-    if fs::rename(path, &scratch).is_ok() {
-        drop(path.parent().map(sync));
+    let renamed = fs::rename(path, &scratch).and_then(|()| path.parent().map_or(Ok(()), sync));
+    // A mount point cannot be renamed, and its disk keeps the files. On a full disk, the removal must go on.
+    let passes = [NotFound, ResourceBusy, CrossesDevices, StorageFull, QuotaExceeded];
+    if let Some(error) = renamed.err().filter(|error| !passes.contains(&error.kind())) {
+        return Err(format!("rename {}: {error}", path.display()));
     }
     remove_tree(&scratch)?;
     // Of a volume that is a link to another disk, the link is left.

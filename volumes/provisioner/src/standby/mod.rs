@@ -314,6 +314,15 @@ impl Controller {
 
     /// Fails with a conflict if the volume has changed since it was read, as when a failover has begun.
     async fn write_state(&self, volume: &PersistentVolume, state: &State) -> Result<PersistentVolume> {
+        if volume.annotations().contains_key(STATE_ANNOTATION) && state_of(volume).is_none() {
+            // It may be the only record of where the copy is.
+            let why = format!(
+                "the annotation {STATE_ANNOTATION} of volume {} is not valid; repair it, or remove it for a new copy",
+                volume.name_any()
+            );
+            self.claim_of(volume).inspect(|claim| self.warn(claim, &why));
+            anyhow::bail!(why);
+        }
         let mut fresh = volume.clone();
         if *state == State::default() && !volume.annotations().contains_key(ANNOTATION) {
             fresh.annotations_mut().remove(STATE_ANNOTATION);

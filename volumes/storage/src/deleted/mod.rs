@@ -20,7 +20,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 use util::file::{Durability, Replace, Temporary, sync_parent};
-use volume_api::{DEFAULT_KEEP_SECONDS, DELETED_DIRECTORY, Record};
+use volume_api::{DELETED_DIRECTORY, Record};
 
 /// Beyond this many, the oldest are erased.
 const MAX_VOLUMES: usize = 1000;
@@ -59,8 +59,8 @@ fn kept(storage: &Path) -> impl Iterator<Item = PathBuf> {
     entries(storage).into_iter().flatten().filter(|path| path.extension().is_none() && is_kept(path).unwrap_or(false))
 }
 
-/// The deleted volumes in a node's `storage/`, oldest first. A damaged record lacks its claim. Fails if one of them
-/// cannot be read.
+/// The deleted volumes in a node's `storage/`, oldest first. A damaged record lacks its claim, and never expires.
+/// Fails if one of them cannot be read.
 pub fn list(storage: &Path) -> io::Result<Vec<Record>> {
     let (records, outcome) = list_readable(storage);
     outcome.map(|()| records)
@@ -76,7 +76,6 @@ fn list_readable(storage: &Path) -> (Vec<Record>, io::Result<()>) {
         let mut record: Record = serde_json::from_slice(&bytes).unwrap_or_default();
         name.clone_into(&mut record.volume);
         let deleted = *record.deleted.get_or_insert(written.mtime());
-        record.expires.get_or_insert(deleted.saturating_add_unsigned(DEFAULT_KEEP_SECONDS));
         records.insert((deleted, written.mtime_nsec(), record.volume.clone()), record);
         Ok(())
     };
@@ -192,7 +191,7 @@ fn sweep(storage: &Path, now: i64) -> io::Result<Option<i64>> {
         outcome = outcome.and(erase_if(storage, &path, |path| Ok(!is_kept(path)?)));
     }
     let (mut records, listed) = list_readable(storage);
-    for record in records.extract_if(.., |record| record.expires <= Some(now)) {
+    for record in records.extract_if(.., |record| record.expires.is_some_and(|expires| expires <= now)) {
         outcome = outcome.and(discard(storage, &record, "expired"));
     }
     for record in records.drain(..records.len().saturating_sub(MAX_VOLUMES)) {

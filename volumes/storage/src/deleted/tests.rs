@@ -60,7 +60,7 @@ fn an_interrupted_step_leaves_the_whole_volume_or_nothing() {
     fs::write(path_of(storage, "pvc-damaged.json"), "{").unwrap();
     assert!(!restore(storage, "pvc-erased").unwrap(), "some of its files may be missing");
     assert_eq!(remains(storage).unwrap(), [path_of(storage, "pvc-erased")]);
-    sweep(storage, reclaim::now()).unwrap();
+    sweep(storage, i64::MAX).unwrap();
     assert_eq!((names(storage), entries(storage).unwrap().count()), (vec!["pvc-damaged".to_owned()], 2));
     assert!(storage.join("pvc-moved/file").exists());
 }
