@@ -163,8 +163,12 @@ impl Claims {
         for mut subject in self.subjects(agent) {
             if !subject.is_settled() {
                 let path = subject.claim.path.clone();
-                let Ok(Ok(bytes)) = task::spawn_blocking(move || stats::directory_bytes(&path)).await else { continue };
-                subject.record(bytes, Instant::now());
+                match task::spawn_blocking(move || stats::directory_bytes(&path)).await {
+                    Ok(Ok(bytes)) => subject.record(bytes, Instant::now()),
+                    Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => continue,
+                    // The last measurement stands, so that no other Pod is evicted in the place of the claim's writer.
+                    _ => {}
+                }
             }
             // It may have been expanded.
             if subject.excess() > 0 && subject.has_pod {
@@ -205,7 +209,8 @@ impl Claims {
             measured = self.measure(agent).await;
         }
         let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
-        measured.retain(|claim| claim.excess() > 0 && device(&claim.claim.path) == device(&agent.config.root_dir));
+        let is_elsewhere = |path: &Path| device(path).zip(device(&agent.config.root_dir)).is_some_and(|(a, b)| a != b);
+        measured.retain(|claim| claim.excess() > 0 && !is_elsewhere(&claim.claim.path));
         let summarize = |claim: Measured| Oversized {
             excess_bytes: claim.excess(),
             description: claim.describe(),

@@ -48,7 +48,7 @@ impl Machine {
             cpu_millis: std::thread::available_parallelism().map_or(1, |n| i64::try_from(n.get()).unwrap_or(1)) * 1000,
             memory_bytes: memory(&fs::read_to_string("/proc/meminfo")?),
             storage_bytes: i64::try_from(storage.blocks() * storage.fragment_size()).unwrap_or(i64::MAX),
-            hugepages: hugepages(),
+            hugepages: hugepages()?,
             system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
             machine_id,
             boot_id,
@@ -114,18 +114,17 @@ fn is_partial_id_map(map: &str) -> bool {
     !map.is_empty() && !map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
-fn hugepages() -> Vec<(String, i64)> {
-    let entries = fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten().flatten();
-    let mut found: Vec<_> = entries
-        .filter_map(|entry| {
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let kib: i64 = name.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
-            let count: i64 = fs::read_to_string(entry.path().join("nr_hugepages")).ok()?.trim().parse().ok()?;
-            Some((size_name(kib), count * kib * 1024))
-        })
-        .collect();
+fn hugepages() -> io::Result<Vec<(String, i64)>> {
+    let mut found = Vec::new();
+    for entry in util::fs::list("/sys/kernel/mm/hugepages")? {
+        let size = entry.name.to_str().and_then(|name| name.strip_prefix("hugepages-")?.strip_suffix("kB"));
+        let Some(kib) = size.and_then(|size| size.parse::<i64>().ok()) else { continue };
+        let count = util::fs::read_to_string(entry.path.join("nr_hugepages"))?;
+        let count = count.and_then(|count| count.trim().parse::<i64>().ok());
+        found.extend(count.map(|count| (size_name(kib), count * kib * 1024)));
+    }
     found.sort();
-    found
+    Ok(found)
 }
 
 fn size_name(kib: i64) -> String {

@@ -36,6 +36,8 @@ use super::worker::{self, Begin};
 
 /// How long a rejection waits for the Node to be read again. No other Pod gets its updates meanwhile.
 const NODE_READ_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+/// If that read fails, the Pod is neither started nor rejected, and it is tried again after this time.
+const NODE_READ_RETRY: std::time::Duration = std::time::Duration::from_secs(5);
 /// So many Pods that finished under an earlier kubelet get a worker in each period. Thousands of workers at once would
 /// need more memory than a small node has.
 const CHECK_BATCH: usize = 8;
@@ -76,6 +78,9 @@ pub struct Manager {
     ending: bool,
     /// The Node as it was read for the Pod that is being admitted.
     fresh_node: Option<Arc<Node>>,
+    /// The Pods for which it could not be read, by UID, and when it is read again.
+    undecided: BTreeMap<String, Pod>,
+    decide_at: tokio::time::Instant,
 }
 
 impl Manager {
@@ -97,6 +102,8 @@ impl Manager {
             has_swept: false,
             ending: false,
             fresh_node: None,
+            undecided: BTreeMap::new(),
+            decide_at: tokio::time::Instant::now(),
         }
     }
 
@@ -130,10 +137,11 @@ impl Manager {
                 () = cancel.cancelled() => break,
                 () = tokio::time::sleep_until(restart_at), if outcome.is_err() && !self.ending => cancel.cancel(),
                 () = shutdown.asked(), if !self.ending => self.shut_down(),
-                Some(event) = pods.next() => {
-                    self.fresh_node = Self::node_before_rejection(&self.agent, &event).await;
-                    self.api(event);
-                    self.fresh_node = None;
+                Some(event) = pods.next() => self.receive(event).await,
+                () = tokio::time::sleep_until(self.decide_at), if !self.undecided.is_empty() => {
+                    if let Some((_, pod)) = self.undecided.pop_first() {
+                        self.receive(Event::Apply(pod)).await;
+                    }
                 }
                 event = events.recv() => match event {
                     Ok(event) => self.runtime(&event),
@@ -171,17 +179,41 @@ impl Manager {
         }
     }
 
+    async fn receive(&mut self, event: Event<Pod>) {
+        match &event {
+            Event::Init => self.undecided.clear(),
+            Event::Apply(pod) | Event::Delete(pod) => drop(self.undecided.remove(spec::uid(pod))),
+            Event::Unread(unread) => drop(self.undecided.remove(&unread.uid)),
+            Event::InitApply(_) | Event::InitDone => {}
+        }
+        match (Self::node_before_rejection(&self.agent, &event).await, event) {
+            (Err(error), Event::Apply(pod)) => {
+                let message = format!("cannot read the Node to admit the Pod: {}", client::error::message(&*error));
+                self.agent.recorder.pod(&pod, Type::Warning, "FailedAdmission", message.as_str());
+                self.undecided.insert(spec::uid(&pod).to_owned(), pod);
+                self.decide_at = tokio::time::Instant::now() + NODE_READ_RETRY;
+            }
+            (node, event) => {
+                self.fresh_node = node.unwrap_or_default();
+                self.api(event);
+                self.fresh_node = None;
+            }
+        }
+    }
+
     /// Reads the Node if its cached labels or taints would reject a new Pod. The scheduler may have seen a change that
     /// this node's watch has yet to deliver, and a rejection is final.
-    async fn node_before_rejection(agent: &Agent, event: &Event<Pod>) -> Option<Arc<Node>> {
-        let Event::Apply(pod) = event else { return None };
-        if has_begun(pod) || spec::is_mirror(pod) || agent.pods.contains(spec::uid(pod)) {
-            return None;
+    async fn node_before_rejection(agent: &Agent, event: &Event<Pod>) -> anyhow::Result<Option<Arc<Node>>> {
+        let Event::Apply(pod) = event else { return Ok(None) };
+        if has_begun(pod) || spec::is_deleting(pod) || spec::is_mirror(pod) || agent.pods.contains(spec::uid(pod)) {
+            return Ok(None);
         }
-        let cached = agent.node.borrow().clone()?;
-        admission::mismatch(pod, &cached)?;
+        let cached = agent.node.borrow().clone();
+        if cached.is_none_or(|cached| admission::mismatch(pod, &cached).is_none()) {
+            return Ok(None);
+        }
         let api: Api<Node> = Api::all(agent.client.clone());
-        tokio::time::timeout(NODE_READ_TIMEOUT, api.get(&agent.config.node_name)).await.ok()?.ok().map(Arc::new)
+        Ok(tokio::time::timeout(NODE_READ_TIMEOUT, api.get_opt(&agent.config.node_name)).await??.map(Arc::new))
     }
 
     fn api(&mut self, event: Event<Pod>) {

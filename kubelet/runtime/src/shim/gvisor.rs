@@ -14,12 +14,14 @@ use super::container::Container;
 use super::server::Shim;
 use crate::oci::Delegated;
 use crate::syscall::process;
+use crate::transient::is_transient;
 use crate::{cgroup, helper};
 
 /// The exit code of a container that ended with its sandbox.
 const KILLED: i32 = 128 + libc::SIGKILL;
 /// A sandbox that takes longer to kill one of its processes is killed as a whole.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
+const WAIT_RETRY: Duration = Duration::from_secs(1);
 
 /// Older versions of runsc take a network namespace that has `net.core.rmem_default` for the node's own, and refuse
 /// it. Newer kernels show that file in every namespace. The caller must have its own mount namespace, and the Pod its
@@ -39,7 +41,15 @@ pub fn hide_node_sysctls() -> Result<(), String> {
 pub fn wait(oci: &Delegated<'_>) -> i32 {
     // The shim waits for the end of the status channel and of the container's output.
     process::close_descriptors_but(std::iter::empty());
-    let output = oci.command().args(["wait", oci.id]).stdin(Stdio::null()).output();
+    // A failure to start the waiting says nothing about the container.
+    let output = loop {
+        match oci.command().args(["wait", oci.id]).stdin(Stdio::null()).output() {
+            Err(error) if is_transient(&error) || error.kind() == io::ErrorKind::WouldBlock => {
+                std::thread::sleep(WAIT_RETRY);
+            }
+            output => break output,
+        }
+    };
     let result = output.ok().and_then(|output| serde_json::from_slice::<Waited>(&output.stdout).ok());
     delete(oci);
     result.map_or(KILLED, |result| result.exit_status)
