@@ -139,7 +139,10 @@ async fn write(scope: &Scope, claims: &[Claim], kind: Write) -> Result<()> {
             batch.flush_set(SUPERSEDED);
             if kind == Write::First {
                 // The earlier process may have left no table.
-                let restarting = connection.elements(&table, RESTARTING).unwrap_or_default();
+                let restarting = match connection.elements(&table, RESTARTING) {
+                    Err(error) if error.is_not_found() => Vec::new(),
+                    found => found?,
+                };
                 batch.flush_set(RESTARTING);
                 batch.flush_set(STARTING);
                 batch.add_elements(STARTING, &restarting);

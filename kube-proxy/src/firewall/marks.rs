@@ -35,14 +35,19 @@ pub fn table(cluster_id: &str, ip: Ip) -> Table {
 }
 
 /// The nodes in the kernel's table, if there is one. They stand in until the API responds.
-pub fn nodes(cluster_id: &str, ip: Ip) -> Option<BTreeSet<IpAddr>> {
-    let (mut conn, table) = (Connection::open().ok()?, table(cluster_id, ip));
-    conn.has_table(&table).ok().filter(|exists| *exists)?;
+pub fn nodes(cluster_id: &str, ip: Ip) -> Result<Option<BTreeSet<IpAddr>>, nft::Error> {
+    let (mut conn, table) = (Connection::open()?, table(cluster_id, ip));
+    if !conn.has_table(&table)? {
+        return Ok(None);
+    }
     let address = |key: &[u8]| match ip {
         Ip::V4 => key.first_chunk::<4>().map(|key| IpAddr::from(*key)),
         Ip::V6 => key.first_chunk::<16>().map(|key| IpAddr::from(*key)),
     };
-    Some(conn.elements(&table, NODES).ok()?.iter().filter_map(|element| address(&element.key)).collect())
+    match conn.elements(&table, NODES) {
+        Err(error) if error.is_not_found() => Ok(None),
+        found => Ok(Some(found?.iter().filter_map(|element| address(&element.key)).collect())),
+    }
 }
 
 /// What the table is made from, besides the configuration.

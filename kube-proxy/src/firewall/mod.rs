@@ -172,10 +172,10 @@ pub async fn remove(cluster_id: &str) -> Result<()> {
 /// The IPv4 addresses of the cluster's nodes, as far as its firewall rules know them. Blocks.
 pub fn known_nodes(cluster_id: &str) -> Vec<Ipv4Addr> {
     let ipv4 = |ip| if let IpAddr::V4(ip) = ip { Some(ip) } else { None };
-    marks::nodes(cluster_id, Ip::V4).into_iter().flatten().filter_map(ipv4).collect()
+    marks::nodes(cluster_id, Ip::V4).unwrap_or_default().into_iter().flatten().filter_map(ipv4).collect()
 }
 
-/// Whether the cluster's rules are in force. Blocks.
+/// Whether the cluster's rules are known to be in force. Blocks.
 pub fn has_rules(cluster_id: &str) -> bool {
-    [Ip::V4, Ip::V6].into_iter().any(|ip| marks::nodes(cluster_id, ip).is_some())
+    [Ip::V4, Ip::V6].into_iter().any(|ip| matches!(marks::nodes(cluster_id, ip), Ok(Some(_))))
 }

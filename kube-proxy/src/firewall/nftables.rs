@@ -53,12 +53,21 @@ pub fn read(ip: nft::Ip) -> Result<Vec<Table>, nft::Error> {
 fn read_rules(conn: &mut Connection, table: &mut Table) -> Result<(), nft::Error> {
     let mut sets: BTreeMap<String, Option<Arc<[Element]>>> = BTreeMap::new();
     for info in conn.rules(&table.id, None)? {
+        let mut outcome = Ok(());
         let mut set = |name: &str| {
-            // A set that was deleted meanwhile is unknown, and its notification causes another read.
-            let read = || conn.raw_elements(&table.id, name, MAX_ELEMENTS).ok().flatten().map(|raw| elements(&raw));
+            let read = || match conn.raw_elements(&table.id, name, MAX_ELEMENTS) {
+                Ok(raw) => raw.map(|raw| elements(&raw)),
+                // A set that was deleted meanwhile is unknown, and its notification causes another read.
+                Err(error) if error.is_not_found() => None,
+                Err(error) => {
+                    outcome = Err(error);
+                    None
+                }
+            };
             sets.entry(name.to_owned()).or_insert_with(read).clone()
         };
         let rule = rule(&info, &mut set);
+        outcome?;
         if let Some(chain) = table.chains.get_mut(&info.chain) {
             chain.rules.push(rule);
         }

@@ -76,8 +76,11 @@ impl Reconciler {
             return Ok(());
         }
         if self.nodes.is_none() {
-            let saved = self.config.ranges.iter().filter_map(|it| marks::nodes(&self.config.cluster_id, it.ip()));
-            self.nodes = Some(saved.flatten().collect::<BTreeSet<_>>()).filter(|nodes| !nodes.is_empty());
+            let mut saved = BTreeSet::new();
+            for ranges in self.config.ranges.iter() {
+                saved.extend(marks::nodes(&self.config.cluster_id, ranges.ip())?.unwrap_or_default());
+            }
+            self.nodes = Some(saved).filter(|nodes| !nodes.is_empty());
         }
         let mut tables: Vec<Table> = Vec::new();
         for (ranges, firewalls) in versions {

@@ -166,7 +166,7 @@ impl Firewalls {
         let uplink = Uplink::with(node_ip);
         let host = |number: u32| Ipv4Addr::from(u32::from(pods.network()) | number);
         let link = |suffix| Link::named(link_name(cluster_id, suffix));
-        let mark = if marks::nodes(cluster_id, Ip::V4).is_some() { ACCEPT_MARK } else { 0 };
+        let mark = if matches!(marks::nodes(cluster_id, Ip::V4), Ok(Some(_))) { ACCEPT_MARK } else { 0 };
         let any = Packet::arbitrary(Hook::Forward, Protocol::Tcp);
         let out = Packet { input: link("0002"), output: uplink.link.clone(), source: host(2), port: 443, mark, ..any };
         let across = Packet { output: link("0003"), destination: host(3), ..out.clone() };

@@ -101,7 +101,7 @@ impl Kernel {
             let Some(link) = route.link else { continue };
             let link_mtu = match link_mtus.entry(link) {
                 Entry::Occupied(known) => *known.get(),
-                Entry::Vacant(unknown) => *unknown.insert(self.link_mtu(link).await),
+                Entry::Vacant(unknown) => *unknown.insert(self.link_mtu(link).await?),
             };
             let mtu = route.mtu.map_or(link_mtu, |mtu| mtu.min(link_mtu));
             underlay.uplinks.insert(ip, Uplink { link, is_on_link: !route.has_router, mtu });
@@ -121,9 +121,12 @@ impl Kernel {
         }
     }
 
-    async fn link_mtu(&self, index: u32) -> u32 {
-        let link = Box::pin(self.handle.link().dump().match_ifindex(index).execute()).try_next().await;
-        link.ok().flatten().as_ref().and_then(messages::mtu_of).unwrap_or(mtu::ETHERNET)
+    async fn link_mtu(&self, index: u32) -> anyhow::Result<u32> {
+        let link = match Box::pin(self.handle.link().dump().match_ifindex(index).execute()).try_next().await {
+            Err(error) if errno(&error) == Some(libc::ENODEV) => None,
+            link => link.with_context(|| format!("look up link {index}"))?,
+        };
+        Ok(link.as_ref().and_then(messages::mtu_of).unwrap_or(mtu::ETHERNET))
     }
 
     /// The indexes of the gateway link and the tunnel, where they exist.

@@ -74,7 +74,10 @@ impl Masquerade {
             let mut connection = Connection::open()?;
             if let Some(set) = set.filter(|_| is_valid) {
                 // The old table may have no such set, or one of the other IP version.
-                let mut addresses = connection.elements(&table, &set.name).unwrap_or_default();
+                let mut addresses = match connection.elements(&table, &set.name) {
+                    Err(error) if error.is_not_found() => Vec::new(),
+                    found => found?,
+                };
                 addresses.retain(|address| address.key.len() == set.key_len());
                 batch.add_elements(&set.name, &addresses);
             }
