@@ -24,22 +24,24 @@ pub struct Lagging {
     pub phase: Phase,
 }
 
-/// The name of each server that responds in time, with the key hashes of the CAs that it trusts.
-pub async fn trusted_cas(session: &Session, timeout: Duration) -> Result<Vec<(String, Vec<String>)>> {
+/// The name of each server, with the key hashes of the CAs that it trusts if it responds in time.
+pub async fn trusted_cas(session: &Session, timeout: Duration) -> Result<Vec<(String, Option<Vec<String>>)>> {
     let servers: Vec<Server> = session.call(&Request::Servers).await?;
     let ask = |server: Server| async move {
         let response = tokio::time::timeout(timeout, session.client.call_server(&server, &Request::TrustedCas)).await;
-        Some((server.name, response.ok()?.ok()?))
+        (server.name, response.ok().and_then(Result::ok))
     };
-    Ok(join_all(servers.into_iter().map(ask)).await.into_iter().flatten().collect())
+    Ok(join_all(servers.into_iter().map(ask)).await)
 }
 
-/// Checks the running machines, except those in `left_out`. `timeout` is for each request.
+/// Checks the running machines, except those in `left_out`. `timeout` is for each request. `on_silent` gets the name of
+/// each other server that does not respond.
 pub async fn find(
     session: &Session,
     record: &Record,
     left_out: &[String],
     timeout: Duration,
+    on_silent: fn(&str),
 ) -> Result<Option<Lagging>> {
     // A restored snapshot may hold the record of a rotation that these machines never took part in.
     let Some(staged) = Directory::new(session.layout.pki()).staged(&record.id)? else { return Ok(None) };
@@ -55,7 +57,11 @@ pub async fn find(
         }
     }
     for (name, cas) in trusted_cas(session, timeout).await? {
-        found.extend(plan::missing_phase(&staged.rotation, &cas).map(|phase| (name, phase)));
+        match cas {
+            Some(cas) => found.extend(plan::missing_phase(&staged.rotation, &cas).map(|phase| (name, phase))),
+            None if left_out.contains(&name) => {}
+            None => on_silent(&name),
+        }
     }
     let phase = found.values().min().copied();
     Ok(phase.map(|phase| Lagging { names: Vec::from_iter(found.into_keys()).join(", "), phase }))

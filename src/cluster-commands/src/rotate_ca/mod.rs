@@ -91,7 +91,7 @@ pub(crate) async fn problem(session: &Session) -> Result<Option<String>> {
     let request = Request::CaRotation { action: Action::Read };
     let Some(record) = session.record::<Record>(&request).await? else { return Ok(None) };
     let state = match record.phase {
-        Phase::Complete => match lagging::find(session, &record, &[], STATUS_TIMEOUT).await? {
+        Phase::Complete => match lagging::find(session, &record, &[], STATUS_TIMEOUT, |_| ()).await? {
             Some(lagging) => format!("the old CA is still trusted on {}", lagging.names),
             None => return Ok(None),
         },
@@ -198,11 +198,13 @@ impl Run<'_> {
     }
 
     async fn lagging(&self, record: &Record) -> Result<Option<Lagging>> {
-        lagging::find(&self.session, record, &self.args.leave_out, REQUEST_TIMEOUT).await
+        let warn = |name: &str| note(&format!("warning: server {name} does not respond, so its CAs were not checked"));
+        lagging::find(&self.session, record, &self.args.leave_out, REQUEST_TIMEOUT, warn).await
     }
 
     async fn is_any_server_rotating(&self) -> Result<bool> {
-        Ok(lagging::trusted_cas(&self.session, REQUEST_TIMEOUT).await?.iter().any(|(_, cas)| cas.len() > 1))
+        let servers = lagging::trusted_cas(&self.session, REQUEST_TIMEOUT).await?;
+        Ok(servers.iter().flat_map(|(_, cas)| cas).any(|cas| cas.len() > 1))
     }
 
     /// Reports a rotation that is recorded as complete, or reopens it if the old keys still work somewhere.
