@@ -1,8 +1,7 @@
 //! Snapshots of a store that are saved by themselves, in etcd's format, and how long they stay.
 
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,11 +74,7 @@ impl Schedule {
 
     /// Saves one now, and removes those that are too many.
     fn save(&self, store: &Store) -> Result<PathBuf> {
-        let mut builder = DirBuilder::new();
-        builder
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.dir)
+        util::fs::create_dir_all_with_mode(&self.dir, 0o700)
             .with_context(|| format!("create {}", self.dir.display()))?;
         let start = format!("{PREFIX}{}-", self.name);
         let now = Timestamp::now().as_second();

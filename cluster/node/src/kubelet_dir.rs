@@ -8,6 +8,7 @@ use host::progress::say;
 use startup::machine::Machine;
 
 use crate::problems::problems;
+use crate::transient::retry;
 
 /// Mounts the kubelet's directory at its public path, and sets the path through which the kubelet works. The node
 /// starts even if the mount fails, but not if that path is unknown.
@@ -15,10 +16,10 @@ pub fn publish(layout: &Layout, machine: &Machine, clients: &Clients, config: &m
     let (root, public) = (&config.root_dir, &config.public_dir);
     let is_skipped = std::env::var_os(SKIP_KUBELET_MOUNT_VARIABLE).is_some_and(|value| !value.is_empty());
     let problem = if is_skipped {
-        let removed = kubelet::remove_public_dir(root, &layout.cluster_id());
+        let removed = retry(|| kubelet::remove_public_dir(root, &layout.cluster_id()));
         removed.err().map(|error| format!("cannot release {}: {error:#}", public.display()))
     } else {
-        kubelet::mount_public_dir(root, public, &layout.cluster_id()).err().map(|error| {
+        retry(|| kubelet::mount_public_dir(root, public, &layout.cluster_id())).err().map(|error| {
             format!(
                 "cannot use {}, so it is left alone: {error:#}. Pods that mount it get {} instead, but storage drivers \
                  that work in the host's own paths will fail. Remove the cause and restart cox, pass --kubelet-arg \

@@ -24,4 +24,5 @@ pub mod ready;
 pub mod restart;
 pub mod start_report;
 pub mod transfer;
+mod transient;
 mod usage;

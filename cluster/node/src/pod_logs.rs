@@ -8,6 +8,7 @@ use kubelet::VarLog;
 use startup::machine::Machine;
 
 use crate::problems::problems;
+use crate::transient::retry;
 
 /// This node's use of /var/log.
 pub fn var_log(layout: &Layout) -> VarLog {
@@ -20,11 +21,11 @@ pub fn publish(layout: &Layout, machine: &Machine, clients: &Clients, config: &m
     let is_skipped = std::env::var_os(SKIP_VAR_LOG_VARIABLE).is_some_and(|value| !value.is_empty());
     let problem = if is_skipped || config.pod_log_dir != layout.pod_logs() {
         // An earlier start's mount is read-only, and `podLogsDir` may be /var/log/pods itself.
-        var_log.remove().err().map(|error| format!("cannot release /var/log/pods: {error:#}"))
+        retry(|| var_log.remove()).err().map(|error| format!("cannot release /var/log/pods: {error:#}"))
     } else {
         // The directories and links must be readable by collectors that are not root.
         kubelet_runtime::set_default_umask();
-        let result = var_log.publish(&layout.cluster_id());
+        let result = retry(|| var_log.publish(&layout.cluster_id()));
         config.var_log = result.is_ok().then_some(var_log);
         result.err().map(|error| {
             format!(

@@ -38,6 +38,7 @@ pub use config::{Config, NetworkRole};
 pub use core::{Core, Input, Output, Process, ProcessHandle, inspect, signal_number};
 pub use directory_lock::DirectoryLock;
 pub use shim::exec_cause::in_message as exec_cause_in;
+pub use transient::retry as retry_transient;
 pub use files::{remove as remove_tree, usage as disk_usage};
 pub use helper::run as run_helper;
 pub use network::cni;

@@ -195,8 +195,9 @@ impl Archive {
             is_indexed: AtomicBool::new(false),
             problems: Problems::register(dir, options.min_free),
         };
+        // The next append or view tries again, and reports an error that lasts.
         if let Err(error) = archive.build_index() {
-            archive.problems.set_write_error(Some(&Error::Write(error)));
+            archive.problems.set_read_error(format!("cannot read history: {error}"));
         }
         Arc::new(archive)
     }

@@ -93,8 +93,12 @@ impl Problems {
             return self.damaged(file, error);
         }
         let message = format!("cannot read history file {}: {error}", file.display());
-        *self.read.lock() = Some((Instant::now(), message.clone()));
+        self.set_read_error(message.clone());
         message
+    }
+
+    pub fn set_read_error(&self, message: String) {
+        *self.read.lock() = Some((Instant::now(), message));
     }
 
     /// Records that `file` is damaged, and returns the message.

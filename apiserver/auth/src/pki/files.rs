@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use util::file::{Durability, Replace, Staged, Temporary};
@@ -16,7 +15,7 @@ fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Pki
 
 /// Makes a directory, mode 0700, and those above it.
 pub fn make_dir(path: &Path) -> Result<(), PkiError> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("create directory", path))
+    util::fs::create_dir_all_with_mode(path, 0o700).map_err(failed("create directory", path))
 }
 
 /// Content of a file; `None` when there is none.
