@@ -31,6 +31,8 @@ const TICK: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(50);
 /// The servers are asked when no more than this is left of a lease.
 const SERVER_RENEWAL: Duration = Duration::from_secs(11);
+/// The wait after they have not renewed a lease that may still be saved.
+const RENEWAL_RETRY: Duration = Duration::from_millis(200);
 const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a container waits for a lease, and how much of it must be left. Its start is retried after that.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -209,10 +211,14 @@ pub async fn run(kubelet: Inspector) {
             None => stored(config).unwrap_or(fences),
         };
         let renewals = futures::future::join_all(fences.iter().map(|fence| renew(config, &api, fence))).await;
-        for error in renewals.into_iter().filter_map(Result::err) {
+        let mut wait = TICK;
+        for (fence, error) in fences.iter().zip(renewals).filter_map(|(fence, it)| Some((fence, it.err()?))) {
             tracing::debug!(error = client::error::message(&*error), "cannot renew a lease with the servers");
+            if !lease_of(config, fence).remaining().is_ok_and(|left| left.is_zero()) {
+                wait = RENEWAL_RETRY;
+            }
         }
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(wait).await;
     }
 }
 
