@@ -62,6 +62,13 @@ static int is_generated(const char *word, size_t length) {
     return digits || upper || (hex == length && length % 2 == 0);
 }
 
+// The suffix of a token's volume is random, but may have only letters.
+static int is_token_suffix(const char *start, const char *end) {
+    const char prefix[] = "kube-api-access-";
+    size_t length = sizeof prefix - 1;
+    return (size_t)(end - start) >= length && !memcmp(end - length, prefix, length);
+}
+
 // Replaces IDs, numbers and random names with `#`, and what is below a container's or a layer's root with nothing.
 static void pattern(const char *path, char *out) {
     const char *data = strstr(path, "/data/"), *home = strstr(path, "/cox-test-");
@@ -72,7 +79,7 @@ static void pattern(const char *path, char *out) {
         while (isalnum(path[length])) length++;
         if (!length) {
             *end++ = *path++;
-        } else if (!is_generated(path, length)) {
+        } else if (!is_generated(path, length) && !is_token_suffix(out, end)) {
             end = mempcpy(end, path, length);
         } else if (end - out > 1 && end[-2] == '#' && end[-1] != '/') {
             end--;
@@ -82,7 +89,7 @@ static void pattern(const char *path, char *out) {
         path += length;
     }
     *end = 0;
-    const char *roots[] = {"/rootfs/", "/upper/", "layers/#/"};
+    const char *roots[] = {"/rootfs/", "/upper/", "layers/#/", "runtime/tmp/#/"};
     for (size_t at = 0; at < sizeof roots / sizeof *roots; at++) {
         if ((end = strstr(out, roots[at]))) end[strlen(roots[at])] = 0;
     }
