@@ -125,6 +125,9 @@ fn a_node_survives_a_sample_of_failed_calls() -> Result<()> {
         "* stat kubelet/manifests",
         "* stat history/changes/*.seg",
         "server open /proc/self/mountinfo",
+        "server realpath kubelet",
+        "server opendir log/containers",
+        "server stat pki",
     ];
     let operations: [(_, &[&str]); 5] = [
         (&RESTART, &at_restart),

@@ -1,6 +1,5 @@
 //! Secret files: written whole or not at all, readable by their owner alone.
 
-use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
