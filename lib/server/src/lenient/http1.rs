@@ -24,6 +24,9 @@ pub struct Filter {
 enum State {
     #[default]
     BetweenRequests,
+    /// It may have bytes that get a stand-in in a target.
+    Method,
+    /// After the method.
     RequestLine {
         in_query: bool,
     },
@@ -61,7 +64,8 @@ impl Filter {
     /// The number of requests that have ended. `None` once the framing is in doubt.
     pub fn ended_requests(&self) -> Option<usize> {
         match self.state {
-            State::BetweenRequests | State::RequestLine { .. } | State::Headers | State::Upgrading => Some(self.heads),
+            State::BetweenRequests | State::Upgrading => Some(self.heads),
+            State::Method | State::RequestLine { .. } | State::Headers => Some(self.heads),
             State::Body(_) | State::ChunkSize | State::ChunkData(_) | State::Trailers(_) => Some(self.heads - 1),
             State::Unknown => None,
         }
@@ -81,7 +85,12 @@ impl Filter {
                     edit.keep(1);
                     State::BetweenRequests
                 }
-                State::BetweenRequests => State::RequestLine { in_query: false },
+                State::BetweenRequests => State::Method,
+                State::Method if matches!(first, b' ' | b'\n') => State::RequestLine { in_query: false },
+                State::Method => {
+                    edit.keep(1);
+                    State::Method
+                }
                 State::RequestLine { in_query } => request_line(edit, self.hash, in_query),
                 State::Headers | State::ChunkSize => self.line(edit),
                 State::Trailers(matched) => {
@@ -202,6 +211,7 @@ mod tests {
             "PUT /! HTTP/1.1|content-LENGTH: 8||GET /<|GET /! HTTP/1.1|X-Content-Length: 99||GET /!",
             "PUT / HTTP/1.1|Transfer-Encoding: chunked||A;x=<|0||GET <|1|<|0|A: <||GET /!",
             &format!("PUT / HTTP/1.1|Transfer-Encoding: chunked||0|A: {}\n|GET /<||GET /!", "a".repeat(70)),
+            "P`T /! HTTP/1.1||GET /!",
             "GET /! HTTP/1.1|Upgrade: websocket||GET /<",
             "PUT / HTTP/1.1|Content-Length: 0|Transfer-Encoding: chunked||0||GET /<",
             "PUT / HTTP/1.1|Content-Length: x||GET /<",
