@@ -18,8 +18,9 @@ const SPACING: Duration = Duration::from_millis(150);
 const SETTLING: Duration = Duration::from_millis(700);
 
 const RESTART: Operation<Node> = Operation { calls: &["server *"], per_round: 24, spacing: SPACING, run: restart };
+/// Each failure doubles the back-off of a Pod's start, so a round has few.
 const CLEAN_UP: Operation<Node> =
-    Operation { calls: &["* runtime/*", "* *kubelet/*", "* *logs*"], per_round: 24, spacing: SPACING, run: clean_up };
+    Operation { calls: &["* runtime/*", "* *kubelet/*", "* *logs*"], per_round: 5, spacing: SPACING, run: clean_up };
 const UNDO: Operation<Node> =
     Operation { calls: &["* storage*"], per_round: 12, spacing: SPACING, run: delete_and_undo };
 const FOLDERS: Operation<Node> = Operation {
