@@ -21,7 +21,7 @@ pub const ADD_ON: &str = r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata"
 /// What must not change: keys, settings, the Pods' files and processes, and the files of a deleted volume.
 const FILES: &str = "md5sum pki/* identity.json network.json; grep -o 'eviction-hard.*%' settings.json; \
     cat ../../runs kubelet/pods/*/volumes/*empty-dir/scratch/file; cat $(find storage -name kept | sort) </dev/null; \
-    pgrep -afx 'sleep 432[0-9]'";
+    pgrep -afx 'sleep 43200[0-9]'";
 
 pub struct Node {
     _registry: Registry,
@@ -114,9 +114,9 @@ impl Node {
         fs::create_dir_all(self.path("manifests"))?;
         fs::write(self.path("manifests/add-on.json"), ADD_ON)?;
         fs::create_dir_all(self.path("kubelet/manifests"))?;
-        fs::write(self.path("kubelet/manifests/static.json"), pod("static", IMAGE, "exec sleep 4321").to_string())?;
+        fs::write(self.path("kubelet/manifests/static.json"), pod("static", IMAGE, "exec sleep 432001").to_string())?;
         let scratch = json!({"name": "scratch", "emptyDir": {}});
-        kubectl.apply(&pod_with("scratch", "echo $$ >>/v/file; exec sleep 4322", &scratch).to_string())?;
+        kubectl.apply(&pod_with("scratch", "echo $$ >>/v/file; exec sleep 432002", &scratch).to_string())?;
         let mut once =
             pod_with("once", "echo ran >>/v/runs", &json!({"name": "v", "hostPath": {"path": self.outside("")}}));
         once["spec"]["restartPolicy"] = json!("Never");
@@ -127,7 +127,7 @@ impl Node {
         kubectl.apply(&class.to_string())?;
         self.fill_claim("limited", "limited")?;
         let limited = json!({"name": "v", "persistentVolumeClaim": {"claimName": "limited"}});
-        kubectl.apply(&pod_with("holder", "exec sleep 4323", &limited).to_string())?;
+        kubectl.apply(&pod_with("holder", "exec sleep 432003", &limited).to_string())?;
         self.fill_claim("deleted", "local-path")?;
         site.cox("delete pvc deleted")?;
         self.wait_volume_gone("deleted")?;
