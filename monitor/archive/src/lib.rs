@@ -197,7 +197,7 @@ impl Archive {
         };
         // The next append or view tries again, and reports an error that lasts.
         if let Err(error) = archive.build_index() {
-            archive.problems.set_read_error(format!("cannot read history: {error}"));
+            archive.problems.set_read_error(Some(format!("cannot read history: {error}")));
         }
         Arc::new(archive)
     }
@@ -211,6 +211,7 @@ impl Archive {
         let files = util::fs::list(&self.dir)?;
         let mut ids: Vec<u64> = files.iter().filter_map(|file| segment_id(file.name.to_str()?)).collect();
         ids.sort_unstable();
+        self.problems.set_read_error(None);
         // Only a crash leaves this file.
         let _ = fs::remove_file(self.dir.join(pack::TEMPORARY));
         let mut segments = Vec::new();

@@ -93,12 +93,12 @@ impl Problems {
             return self.damaged(file, error);
         }
         let message = format!("cannot read history file {}: {error}", file.display());
-        self.set_read_error(message.clone());
+        self.set_read_error(Some(message.clone()));
         message
     }
 
-    pub fn set_read_error(&self, message: String) {
-        *self.read.lock() = Some((Instant::now(), message));
+    pub fn set_read_error(&self, message: Option<String>) {
+        *self.read.lock() = message.map(|message| (Instant::now(), message));
     }
 
     /// Records that `file` is damaged, and returns the message.
