@@ -27,15 +27,21 @@ const MAX_RETRY_MILLISECONDS: u64 = 500;
 pub fn unlock(backend: &Backend, password: &[u8]) -> Result<MasterKey> {
     let ids = backend.ids(FileType::Key)?;
     ensure!(!ids.is_empty(), "it is damaged: its keys are missing");
+    let (config, mut unfit) = (backend.store().read(FileType::Config.dirname(), None)?.unwrap_or_default(), None);
     for id in ids.keys().take(MAX_KEYS) {
         let file = backend.read(FileType::Key, id, None)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         if let Some(Ok(key)) = file.filter(is_affordable).map(|file| file.key_from_password(&password)) {
-            return Ok(master_key(key.to_keys()));
+            // A process that lost the race to create the repository may not have withdrawn its own key yet.
+            let key = master_key(key.to_keys());
+            if Cipher::new(&key)?.decrypt_json::<serde_json::Value>(&config).is_some() {
+                return Ok(key);
+            }
+            unfit = Some(key);
         }
     }
-    bail!(
-        "the key does not open it\nhint: use the key file that it was created with, or add this one with `restic key add`"
-    )
+    // With such a key, the caller reports that the config is damaged.
+    let hint = "use the key file that it was created with, or add this one with `restic key add`";
+    unfit.with_context(|| format!("the key does not open it\nhint: {hint}"))
 }
 
 fn is_affordable(file: &KeyFile) -> bool {
