@@ -8,6 +8,7 @@
 mod basis;
 mod blocks;
 mod capture;
+mod direct;
 mod emit;
 mod feed;
 mod mirror;

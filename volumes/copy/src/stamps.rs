@@ -2,7 +2,8 @@
 //!
 //! By itself it does not. A store to a mapped page that is already dirty leaves it alone, a long write sets it only at
 //! its start, and two writes within one clock tick set the same value. So a ctime counts only if it was [`is_settled`]
-//! and the file was then [`arm`]ed.
+//! and the file was then [`arm`]ed. Content that is read before the instant must also wait for
+//! [direct writes](crate::direct). What is read after it need not: a write that is still in flight was not confirmed.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -16,7 +17,7 @@ use nix::unistd::{Whence, lseek};
 use volume_archive::NANOS;
 use volume_archive::source::change_time;
 
-/// Far more than a clock tick, and than an asynchronous write takes.
+/// Far more than a clock tick.
 pub const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// A clock tick takes at most 10 ms, and the coarse clock can be two behind.
 const TICK_WAIT: Duration = Duration::from_micros(500);
@@ -92,7 +93,7 @@ pub fn is_settled(changed: i128, now: i128) -> bool {
     (now - changed).abs() > nanos(SETTLE_TIME) + resolution
 }
 
-/// Waits for a write in progress, and makes the next store to any mapping of the file change its ctime.
+/// Waits for a buffered write in progress, and makes the next store to any mapping of the file change its ctime.
 pub fn arm(file: &File, tracking: Tracking) -> io::Result<()> {
     // This takes the lock that a write holds. Where it does not, reading the file does. It fails for an empty file.
     let _ = lseek(file, 0, Whence::SeekData);

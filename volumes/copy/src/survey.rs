@@ -38,6 +38,7 @@ pub(crate) struct Volume {
 /// Open volumes that are to share an instant.
 pub struct Survey {
     pub(crate) storage: PathBuf,
+    pub(crate) pods: PathBuf,
     pub(crate) volumes: Vec<Volume>,
     /// The latest ctime of any file.
     pub(crate) newest: i128,
@@ -85,6 +86,7 @@ impl Survey {
                 let is_idle = is_settled && newest < started.1 && !(has_writer && is_untracked);
                 return Ok(Self {
                     storage: storage.to_owned(),
+                    pods: pods.to_owned(),
                     volumes,
                     newest,
                     bytes,

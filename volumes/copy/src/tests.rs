@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
+pub(crate) mod file_system;
+mod slow_writes;
+
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};
@@ -69,7 +72,11 @@ pub(crate) struct Disk(pub TempDir);
 
 impl Disk {
     pub fn new() -> Self {
-        let disk = Self(tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap());
+        Self::new_in(std::env::current_exe().unwrap().parent().unwrap())
+    }
+
+    pub fn new_in(parent: &Path) -> Self {
+        let disk = Self(tempfile::tempdir_in(parent).unwrap());
         for dir in ["storage/pvc-1/sub", "pods/uid/volumes/kubernetes.io~local-volume/pvc-1", "out"] {
             fs::create_dir_all(disk.0.path().join(dir)).unwrap();
         }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use volume_archive::source::{self, unless_gone};
 use volume_archive::{Attributes, Kind, Packed};
 
 use crate::blocks::{self, Change, Content, Hasher, Queue, Replica};
+use crate::direct::DirectFiles;
 use crate::stamps::{self, SETTLE_TIME, Stamp, Tracking};
 use crate::tree::Cursor;
 use crate::walk::{Found, Step, walk};
@@ -140,8 +142,9 @@ impl Tracker {
         self.rounds += 1;
         self.names.clear();
         let (batch, buffer, cursor) = (Vec::new(), Vec::new(), Cursor::default());
+        let (tracker, direct, memory, is_quiet) = (&mut *self, None, 0, true);
         let mut pass =
-            Pass { tracker: self, queue, paused_at, check, batch, buffer, cursor, memory: 0, is_quiet: true };
+            Pass { tracker, survey, direct, queue, paused_at, check, batch, buffer, cursor, memory, is_quiet };
         let walked = survey.volumes.iter().try_for_each(|it| walk(&it.root.dir, &it.name, &mut |it| pass.visit(it)));
         let done = walked.and_then(|()| pass.compare());
         let is_quiet = pass.is_quiet;
@@ -173,6 +176,9 @@ struct Changed {
 /// A round in progress.
 struct Pass<'a, 'q> {
     tracker: &'a mut Tracker,
+    survey: &'a Survey,
+    /// `None` until a file needs it.
+    direct: Option<DirectFiles>,
     queue: &'a mut Queue<'q>,
     paused_at: Option<i128>,
     check: &'a (dyn Fn() -> Result<()> + Sync),
@@ -249,6 +255,7 @@ impl Pass<'_, '_> {
                 inode.body = Body::InPlace;
             } else {
                 (inode.body, inode.is_trusted) = (Body::Replicated(Content::default()), false);
+                let is_armed = is_armed && self.drain(stamp, &file, found.dir);
                 let content = self.resize(earlier, &file, found)?;
                 self.batch.push(Changed { key, file, stamp, content, is_armed });
             }
@@ -259,6 +266,13 @@ impl Pass<'_, '_> {
         self.memory += inode.memory();
         self.tracker.inodes.insert(key, inode);
         Ok(())
+    }
+
+    /// Waits for the writes that led to `stamp`. Returns false if one may still be in flight.
+    fn drain(&mut self, stamp: Stamp, file: &File, dir: &File) -> bool {
+        let direct = self.direct.get_or_insert_with(|| DirectFiles::scan(self.survey));
+        // On XFS only a read waits for a buffered write, which may fill a hole that the round would otherwise skip.
+        file.read_at(&mut [0], 0).is_ok() && direct.drain(stamp, file, dir)
     }
 
     fn resize(&mut self, earlier: Option<Content>, file: &File, found: &Found<'_>) -> Result<Content> {

@@ -33,7 +33,7 @@ pub struct Found<'a> {
     pub metadata: &'a Metadata,
     pub tracking: Tracking,
     /// The directory itself, or the one that the file is in.
-    dir: &'a File,
+    pub dir: &'a File,
 }
 
 impl Found<'_> {
