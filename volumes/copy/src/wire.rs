@@ -1,8 +1,11 @@
 //! The encoding of a mirror's stream, log and list of files. Numbers are big-endian. Input is not trusted.
 
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, BufReader, Read, Write};
+use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use volume_archive::BUFFER;
 
 /// The most that a record carries, which is the largest block.
 pub(crate) const MAX_PAYLOAD: usize = 1 << 20;
@@ -91,6 +94,15 @@ impl<'a> Record<'a> {
             _ => bail!("a record is of an unknown kind; run the same version of cox on both nodes"),
         }))
     }
+}
+
+/// Passes each record of a file to `visit`, up to the first error.
+pub(crate) fn read_each(path: &Path, mut visit: impl FnMut(Record<'_>) -> Result<()>) -> Result<()> {
+    let (mut input, mut buffer) = (BufReader::with_capacity(BUFFER, File::open(path)?), Vec::new());
+    while let Some(record) = Record::read(&mut input, &mut buffer)? {
+        visit(record)?;
+    }
+    Ok(())
 }
 
 /// Appends fields to its bytes.

@@ -44,6 +44,8 @@ impl Files {
     /// Applying a sequence of changes again, after any part of it, gives the same files.
     pub fn apply(&mut self, change: Record<'_>) -> io::Result<()> {
         match change {
+            // Setting the same size would free the blocks that are reserved beyond it.
+            Record::Resize { file, size } if self.open(file)?.metadata()?.len() == size => Ok(()),
             Record::Resize { file, size } => self.open(file)?.set_len(size),
             Record::Write { file, offset, bytes } => {
                 self.waiting += bytes.len();
@@ -93,6 +95,6 @@ impl Files {
     }
 }
 
-pub(super) fn unless_missing(outcome: io::Result<()>) -> io::Result<()> {
+fn unless_missing(outcome: io::Result<()>) -> io::Result<()> {
     outcome.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

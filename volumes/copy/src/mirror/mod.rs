@@ -8,12 +8,13 @@
 //! | `next` | Replaces `head` once the log has been applied. Writing it commits the update |
 
 mod files;
+mod space;
 #[cfg(test)]
 mod tests;
 
 use std::collections::HashSet;
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Read, Seek as _, SeekFrom, Write};
+use std::io::{self, BufWriter, Read, Seek as _, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -22,11 +23,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use util::file::{Durability, Replace, Temporary, sync_parent};
 use volume_archive::{BUFFER, Entry, Sink as _, Unpacker};
 
-use self::files::{Files, unless_missing};
+use self::files::Files;
 use crate::basis;
 use crate::blocks::{Content, Hasher};
 use crate::tree::{self, Index};
-use crate::wire::{Decoder, Encoder, MAX_PAYLOAD, Record};
+use crate::wire::{Decoder, Encoder, MAX_PAYLOAD, Record, read_each};
 
 /// A log grows while updates fail. It is dropped, with an error, when it holds this much of such updates.
 const MAX_FAILED_LOG: u64 = 1 << 30;
@@ -99,7 +100,7 @@ impl Mirror {
                 sync_parent(&dir.join("next"))?;
                 mirror.apply_log()?;
             }
-            unless_missing(fs::remove_file(dir.join("log")))?;
+            space::discard(&dir.join("log"), &mirror.files)?;
             let last_file = mirror.last_file();
             for file in mirror.files.list()? {
                 let file = file?;
@@ -211,7 +212,12 @@ impl Mirror {
 
     fn write_next(&mut self, head: Head) -> Result<()> {
         self.sync()?;
-        self.log = None;
+        let log = self.dir.join("log");
+        if self.log.take().is_some() {
+            // The reservation may have filled the disk, which other apps need before the mirror is opened again.
+            let reserved = space::reserve(&log, &self.files).inspect_err(|_| drop(space::discard(&log, &self.files)));
+            reserved.context("reserve space for the update")?;
+        }
         let (mut bytes, time) = (Encoder::default(), head.time.duration_since(UNIX_EPOCH).unwrap_or_default());
         bytes.number(time.as_millis().try_into()?).bytes(&head.index.encode());
         let replace = Replace::private(Temporary::Reused(self.dir.join("next-new")), Durability::FileAndDirectory);
@@ -223,10 +229,7 @@ impl Mirror {
     fn apply_log(&mut self) -> Result<()> {
         let [log, next, head] = ["log", "next", "head"].map(|name| self.dir.join(name));
         if log.try_exists()? {
-            let (mut input, mut buffer) = (BufReader::with_capacity(BUFFER, File::open(&log)?), Vec::new());
-            while let Some(change) = Record::read(&mut input, &mut buffer)? {
-                self.files.apply(change)?;
-            }
+            read_each(&log, |change| Ok(self.files.apply(change)?))?;
             self.files.sync()?;
             fs::remove_file(&log)?;
         }

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod full_disk;
+
 use std::os::unix::fs::symlink;
 use std::sync::Arc;
 
@@ -9,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::Feed;
+use crate::tests::file_system::FileSystem;
 use crate::tests::{Disk, Node, contents, noise};
 
 #[derive(Clone, Default)]
@@ -58,6 +61,27 @@ fn promoted(disk: &Disk) -> (u32, Vec<Vec<u8>>) {
     let out = tempfile::tempdir_in(disk.0.path()).unwrap();
     Mirror::open(&disk.0.path().join("mirror")).unwrap().build("pvc-1", out.path()).unwrap();
     contents(out.path())
+}
+
+/// What a failover would find. `None` if there is no commit.
+fn promoted_in(file_system: &FileSystem) -> Option<(u32, Vec<Vec<u8>>)> {
+    let mirror = Mirror::open(&file_system.root.join("mirror")).unwrap();
+    mirror.head()?;
+    let out = tempfile::tempdir_in(&file_system.root).unwrap();
+    mirror.build("pvc-1", out.path()).unwrap();
+    Some(contents(out.path()))
+}
+
+/// Receives an update up to its commit, and returns that.
+fn receive_changes(mirror: &mut Mirror, update: &[u8]) -> Head {
+    let (mut rest, mut buffer) = (update, Vec::new());
+    loop {
+        let changes = &update[..update.len() - rest.len()];
+        if let Record::Commit { index, .. } = Record::read(&mut rest, &mut buffer).unwrap().unwrap() {
+            assert_eq!(mirror.receive(&mut &changes[..]).unwrap(), None);
+            return Head { time: UNIX_EPOCH, index: Index::decode(index).unwrap() };
+        }
+    }
 }
 
 fn original(disk: &Disk) -> (u32, Vec<Vec<u8>>) {

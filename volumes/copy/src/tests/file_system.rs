@@ -46,6 +46,13 @@ impl FileSystem {
     pub fn sync(&self) {
         nix::unistd::syncfs(File::open(&self.root).unwrap()).unwrap();
     }
+
+    /// The bytes that are free once pending work is done.
+    pub fn free(&self) -> u64 {
+        self.sync();
+        let space = nix::sys::statvfs::statvfs(&self.root).unwrap();
+        space.blocks_available() * space.fragment_size()
+    }
 }
 
 impl Drop for FileSystem {
