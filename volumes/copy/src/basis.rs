@@ -14,10 +14,13 @@ use crate::tracker::MAX_MEMORY;
 use crate::tree::Index;
 use crate::wire::{Decoder, Encoder};
 
-/// What a mirror's last commit consists of.
+/// What a mirror's last commit consists of, or what it has kept of an interrupted first copy.
 #[derive(Default)]
 pub(crate) struct Basis {
     pub index: Index,
+    /// Whether the mirror asks for the paths of new files, which it does with an index that has no list. A mirror of
+    /// release 0.5 would refuse them, and sends no index before its first commit.
+    pub wants_names: bool,
     /// By the first path of each file.
     pub files: HashMap<PathBuf, Content>,
 }
@@ -52,7 +55,10 @@ pub(crate) fn read(input: &mut dyn Read) -> Result<Basis> {
         part.clear();
         ensure!(input.take(length).read_to_end(&mut part)? as u64 == length, "the list of hashes is cut off");
         match &mut basis {
-            None => basis = Some(Basis { index: Index::decode(&part)?, files: HashMap::new() }),
+            None => {
+                let index = Index::decode(&part)?;
+                basis = Some(Basis { wants_names: index.chunks.is_empty(), index, files: HashMap::new() });
+            }
             Some(basis) => {
                 let mut fields = Decoder(&part);
                 basis.files.insert(OsStr::from_bytes(fields.bytes()?).into(), Content::decode(&mut fields)?);

@@ -45,6 +45,11 @@ pub enum Change {
     Remove {
         file: u64,
     },
+    /// The path of a new file, for a replica that has asked for it. It changes no content.
+    Name {
+        file: u64,
+        path: Vec<u8>,
+    },
 }
 
 /// The receiver of the files' content.
@@ -79,7 +84,8 @@ impl<'a> Queue<'a> {
 
     pub fn push(&mut self, change: Change) -> Result<()> {
         let content = if let Change::Write { bytes, .. } = &change { bytes.len() } else { 0 };
-        self.queued += content + size_of::<Change>();
+        let name = if let Change::Name { path, .. } = &change { path.len() } else { 0 };
+        self.queued += content + name + size_of::<Change>();
         self.total += content as u64;
         self.changes.push(change);
         if self.queued > self.capacity { self.flush() } else { Ok(()) }

@@ -30,6 +30,7 @@ impl Replica for Stream<'_> {
             Change::Resize { file, size } => Record::Resize { file, size },
             Change::Write { file, offset, ref bytes } => Record::Write { file, offset, bytes },
             Change::Remove { file } => Record::Remove { file },
+            Change::Name { file, ref path } => Record::Name { file, path },
         };
         Ok(record.write(self.0)?)
     }
@@ -59,7 +60,8 @@ impl<'a> Feed<'a> {
         tracker.hasher.hello().write(out)?;
         out.flush()?;
         let basis = basis::read(input)?;
-        (tracker.seeds, tracker.next_file) = (basis.files, basis.index.last_file);
+        (tracker.seeds, tracker.next_file, tracker.sends_names) =
+            (basis.files, basis.index.last_file, basis.wants_names);
         Ok(Self { survey, tracker, out: Stream(out), chunks: HashMap::new(), older_chunks: basis.index.chunks })
     }
 
@@ -117,7 +119,7 @@ impl<'a> Feed<'a> {
             index.chunks.push(file);
             Ok(())
         })?;
-        self.tracker.next_file = index.last_file;
+        (self.tracker.next_file, self.tracker.sends_names) = (index.last_file, false);
         for file in unused.into_values().chain(self.older_chunks.drain(..)) {
             Record::Remove { file }.write(self.out.0)?;
         }

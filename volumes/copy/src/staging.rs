@@ -119,6 +119,7 @@ impl Replica for Writer<'_> {
             Change::Resize { file, size } => self.open(file).and_then(|file| file.set_len(size)),
             Change::Write { file, offset, bytes } => self.open(file).and_then(|file| file.write_all_at(&bytes, offset)),
             Change::Remove { file } => fs::remove_file(self.staging.path_of(file)),
+            Change::Name { .. } => Ok(()),
         };
         applied.with_context(|| format!("write the temporary copy in {}", self.staging.path.display()))
     }

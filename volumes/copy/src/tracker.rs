@@ -74,6 +74,8 @@ pub struct Tracker {
     pub(crate) hasher: Hasher,
     /// The files that the replica had from the start, by their path, until a round has looked for all of them.
     pub(crate) seeds: HashMap<PathBuf, Content>,
+    /// Whether the replica gets a [`Change::Name`] for each new file.
+    pub(crate) sends_names: bool,
     /// Set by each round that is not quiet.
     pub(crate) has_changed: bool,
     /// Files with an earlier ctime stay in place.
@@ -87,7 +89,17 @@ impl Tracker {
     pub fn new(survey: &Survey, cutoff: i128) -> Result<Self> {
         let hasher = Hasher::new(survey.bytes.all)?;
         let (names, inodes, seeds) = (Vec::new(), HashMap::new(), HashMap::new());
-        Ok(Self { names, inodes, hasher, seeds, has_changed: false, cutoff, rounds: 0, next_file: 0 })
+        Ok(Self {
+            names,
+            inodes,
+            hasher,
+            seeds,
+            sends_names: false,
+            has_changed: false,
+            cutoff,
+            rounds: 0,
+            next_file: 0,
+        })
     }
 
     /// Whether a round has run.
@@ -184,7 +196,7 @@ struct Pass<'a, 'q> {
     check: &'a (dyn Fn() -> Result<()> + Sync),
     batch: Vec<Changed>,
     buffer: Vec<u8>,
-    /// It moves only while there are seeds.
+    /// It moves only while there are seeds, or names are sent.
     cursor: Cursor,
     /// What the files that were visited so far take in the tracker.
     memory: usize,
@@ -203,7 +215,7 @@ impl Pass<'_, '_> {
         if found.step != Step::Leave {
             self.tracker.names.push(Name { depth: found.depth, name: found.name.into(), key });
             self.memory += size_of::<Name>() + found.name.len();
-            if !self.tracker.seeds.is_empty() {
+            if self.tracker.sends_names || !self.tracker.seeds.is_empty() {
                 self.cursor.enter(found.depth, found.name);
             }
         }
@@ -276,10 +288,13 @@ impl Pass<'_, '_> {
     }
 
     fn resize(&mut self, earlier: Option<Content>, file: &File, found: &Found<'_>) -> Result<Content> {
-        let mut content = earlier.or_else(|| self.tracker.seeds.remove(&self.cursor.path)).unwrap_or_else(|| {
-            self.tracker.next_file += 1;
-            Content::new(self.tracker.next_file)
-        });
+        let known = earlier.or_else(|| self.tracker.seeds.remove(&self.cursor.path));
+        self.tracker.next_file += u64::from(known.is_none());
+        if known.is_none() && self.tracker.sends_names {
+            let path = self.cursor.path.as_os_str().as_encoded_bytes().to_vec();
+            self.queue.push(Change::Name { file: self.tracker.next_file, path })?;
+        }
+        let mut content = known.unwrap_or_else(|| Content::new(self.tracker.next_file));
         let (data, room) = (source::find_data(file, found.metadata)?, MAX_MEMORY.saturating_sub(self.memory));
         self.queue.push(content.resize(&data, &self.tracker.hasher, room).ok_or(Failure::TooLarge)?)?;
         self.memory += content.memory();

@@ -20,6 +20,9 @@ const NAMES_PER_CHUNK: u128 = 256;
 const MIN_CHUNK: usize = 8 << 10;
 const MAX_CHUNK: usize = 256 << 10;
 
+/// A feed counts on from the number of the last file.
+pub(crate) const MAX_FILE: u64 = u64::MAX / 2;
+
 const DIRECTORY: u64 = 0;
 const FILE: u64 = 1;
 const FIFO: u64 = 2;
@@ -48,8 +51,7 @@ impl Index {
     pub fn decode(bytes: &[u8]) -> Result<Self> {
         let mut input = Decoder(bytes);
         let (last_file, volumes) = (input.number()?, str::from_utf8(input.bytes()?)?);
-        // A feed counts on from this number.
-        ensure!(last_file <= u64::MAX / 2, "the number of the last file is too large");
+        ensure!(last_file <= MAX_FILE, "the number of the last file is too large");
         let mut index =
             Self { volumes: volumes.split(',').map(str::to_owned).collect(), chunks: Vec::new(), last_file };
         while !input.is_empty() {

@@ -9,7 +9,7 @@ use volume_archive::BUFFER;
 
 /// The most that a record carries, which is the largest block.
 pub(crate) const MAX_PAYLOAD: usize = 1 << 20;
-const HEADER: usize = 21;
+pub(crate) const HEADER: usize = 21;
 
 /// One step of a mirror's update. `age` is the time since the instant, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +30,11 @@ pub(crate) enum Record<'a> {
     },
     Remove {
         file: u64,
+    },
+    /// The path of a new file. Only a mirror that asks for it gets it: see [`Basis`](crate::basis::Basis).
+    Name {
+        file: u64,
+        path: &'a [u8],
     },
     /// The files are now of one instant. `index` is an encoded [`Index`](crate::tree::Index).
     Commit {
@@ -55,6 +60,7 @@ impl<'a> Record<'a> {
             Self::Resize { file, size } => (b'R', file, size, &[]),
             Self::Write { file, offset, bytes } => (b'W', file, offset, bytes),
             Self::Remove { file } => (b'X', file, 0, &[]),
+            Self::Name { file, path } => (b'N', file, 0, path),
             Self::Commit { age, index } => (b'C', age, 0, index),
             Self::Unchanged { age } => (b'U', age, 0, &[]),
             Self::CaughtUp => (b'P', 0, 0, &[]),
@@ -87,6 +93,7 @@ impl<'a> Record<'a> {
             b'R' => Self::Resize { file: first, size: second },
             b'W' => Self::Write { file: first, offset: second, bytes: payload },
             b'X' => Self::Remove { file: first },
+            b'N' => Self::Name { file: first, path: payload },
             b'C' => Self::Commit { age: first, index: payload },
             b'U' => Self::Unchanged { age: first },
             b'P' => Self::CaughtUp,

@@ -44,7 +44,8 @@ impl Files {
     /// Applying a sequence of changes again, after any part of it, gives the same files.
     pub fn apply(&mut self, change: Record<'_>) -> io::Result<()> {
         match change {
-            // Setting the same size would free the blocks that are reserved beyond it.
+            // Setting the same size would free the blocks that are reserved beyond it. The file is still synced, as one
+            // that a resumed first copy has kept must be.
             Record::Resize { file, size } if self.open(file)?.metadata()?.len() == size => Ok(()),
             Record::Resize { file, size } => self.open(file)?.set_len(size),
             Record::Write { file, offset, bytes } => {

@@ -6,13 +6,15 @@
 //! | `head` | The time and the [`Index`] of the last commit |
 //! | `log` | The changes to that commit's files. New files are written directly, because no commit has them yet |
 //! | `next` | Replaces `head` once the log has been applied. Writing it commits the update |
+//! | `names` | The paths of the files, until the first commit |
 
 mod files;
+mod names;
 mod space;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Seek as _, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt as _;
@@ -79,17 +81,26 @@ pub struct Mirror {
     dir: PathBuf,
     files: Files,
     head: Option<Head>,
+    /// The files of an interrupted first copy, with their paths.
+    resumed: BTreeMap<u64, PathBuf>,
     log: Option<BufWriter<File>>,
     /// A size that the file system is known to allow for a file.
     allowed_size: u64,
 }
 
 impl Mirror {
-    /// Creates the mirror in `dir`, or completes or undoes its interrupted update.
+    /// Creates the mirror in `dir`, or completes or undoes its interrupted update. An interrupted first copy keeps its
+    /// files for the next feed.
     pub fn open(dir: &Path) -> Result<Self> {
         let (files, head) = (dir.join("files"), Head::read(dir)?);
-        let mut mirror =
-            Self { dir: dir.to_owned(), files: Files::new(files.clone()), head, log: None, allowed_size: 0 };
+        let mut mirror = Self {
+            dir: dir.to_owned(),
+            files: Files::new(files.clone()),
+            head,
+            resumed: BTreeMap::new(),
+            log: None,
+            allowed_size: 0,
+        };
         let mut recover = || {
             if !util::fs::exists(&files)? {
                 util::fs::create_dir_all_with_mode(&files, 0o700)?;
@@ -101,10 +112,14 @@ impl Mirror {
                 mirror.apply_log()?;
             }
             space::discard(&dir.join("log"), &mirror.files)?;
+            match mirror.head {
+                Some(_) => util::fs::remove_file(dir.join("names"))?,
+                None => mirror.resumed = names::recover(&dir.join("names"), &mirror.files)?,
+            }
             let last_file = mirror.last_file();
             for file in mirror.files.list()? {
                 let file = file?;
-                if file > last_file {
+                if file > last_file && !mirror.resumed.contains_key(&file) {
                     mirror.files.apply(Record::Remove { file })?;
                 }
             }
@@ -130,17 +145,19 @@ impl Mirror {
         check: &(dyn Fn() -> Result<()> + Sync),
     ) -> Result<()> {
         let hasher = Hasher::from_hello(Record::read(input, &mut Vec::new())?)?;
-        let Some(head) = &self.head else { return Ok(()) };
-        basis::write_index(&head.index, out)?;
+        let first = Index { last_file: self.resumed.keys().next_back().copied().unwrap_or(0), ..Index::default() };
+        basis::write_index(self.head.as_ref().map_or(&first, |head| &head.index), out)?;
         let mut seen = HashSet::new();
-        self.visit(&mut |entry, file| {
+        let mut offer = |name: &Path, file: Option<u64>| {
             let Some(number) = file.filter(|number| seen.insert(*number)) else { return Ok(()) };
             let path = self.files.path(number);
             let file = File::open(&path).with_context(|| format!("open {}", path.display()))?;
             // An update would change the files of a volume that was built from the mirror.
             ensure!(file.metadata()?.nlink() == 1, "the copy is taking the place of its volume");
-            Ok(basis::write_file(&entry.path, &Content::of(number, &file, &hasher, check)?, out)?)
-        })
+            Ok(basis::write_file(name, &Content::of(number, &file, &hasher, check)?, out)?)
+        };
+        self.resumed.iter().try_for_each(|(file, name)| offer(name, Some(*file)))?;
+        self.visit(&mut |entry, file| offer(&entry.path, file))
     }
 
     /// Applies the stream up to its next [`Update`]. `None` at its end.
@@ -156,6 +173,8 @@ impl Mirror {
                     let time = instant(age);
                     self.commit(Head { time, index: Index::decode(index)? }).map(|()| Some(Update::Whole(time)))
                 }
+                Record::Name { .. } if self.head.is_some() => Ok(None),
+                Record::Name { .. } => names::append(&self.dir.join("names"), record).map(|()| None),
                 Record::Unchanged { age } => Ok(Some(Update::Whole(instant(age)))),
                 Record::CaughtUp => self.sync().map(|()| Some(Update::CaughtUp)),
                 Record::Failed { why } => {
@@ -222,8 +241,8 @@ impl Mirror {
         bytes.number(time.as_millis().try_into()?).bytes(&head.index.encode());
         let replace = Replace::private(Temporary::Reused(self.dir.join("next-new")), Durability::FileAndDirectory);
         replace.write(&self.dir.join("next"), &bytes.0)?;
-        self.head = Some(head);
-        Ok(())
+        (self.head, self.resumed) = (Some(head), BTreeMap::new());
+        Ok(util::fs::remove_file(self.dir.join("names"))?)
     }
 
     fn apply_log(&mut self) -> Result<()> {

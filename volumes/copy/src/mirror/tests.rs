@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod full_disk;
+mod resumption;
 
 use std::os::unix::fs::symlink;
 use std::sync::Arc;
@@ -50,6 +51,13 @@ impl Read for Response<'_> {
 fn start<'a>(disk: &Disk, mirror: &Mirror, stream: &'a mut Stream) -> Feed<'a> {
     let mut response = Response(mirror, stream.clone(), None);
     Feed::start(disk.survey(), stream, &mut response).unwrap()
+}
+
+/// The stream that brings the mirror to the state of `disk`.
+fn update_from(disk: &Disk, mirror: &Mirror) -> Vec<u8> {
+    let mut stream = Stream::default();
+    start(disk, mirror, &mut stream).finish().unwrap();
+    stream.take()
 }
 
 fn apply(mirror: &mut Mirror, mut bytes: &[u8]) {
