@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod full_disk;
+mod power_cuts;
 mod resumption;
 
 use std::os::unix::fs::symlink;

@@ -1,6 +1,7 @@
 //! A file system on a loop device, which a test can fill, slow down or shut down.
 
 use std::fs::{self, File};
+use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -17,6 +18,9 @@ pub const EXT4: Format = Format("mkfs.ext4 -q -b 4096 -m 0 -N 2048", 64 << 20);
 pub const EXT4_WITHOUT_EXTENTS: Format = Format("mkfs.ext4 -q -b 4096 -m 0 -N 2048 -O ^extent,^64bit", 64 << 20);
 pub const XFS: Format = Format("mkfs.xfs -q", 320 << 20);
 pub const BTRFS: Format = Format("mkfs.btrfs -q", 320 << 20);
+
+const EXT4_GOING_FLAGS_NOLOGFLUSH: u32 = 2;
+nix::ioctl_read!(ext4_shutdown, b'X', 125, u32);
 
 /// The kernel removes the loop device when this is dropped, or when the test is killed.
 pub struct FileSystem {
@@ -52,6 +56,18 @@ impl FileSystem {
         self.sync();
         let space = nix::sys::statvfs::statvfs(&self.root).unwrap();
         space.blocks_available() * space.fragment_size()
+    }
+
+    /// Stops all writes to the disk. What is only in the page cache or in the running transaction is lost.
+    pub fn cut_power(&self) {
+        let (root, mut flags) = (File::open(&self.root).unwrap(), EXT4_GOING_FLAGS_NOLOGFLUSH);
+        // SAFETY: the kernel reads one `u32`.
+        unsafe { ext4_shutdown(root.as_raw_fd(), &raw mut flags) }.unwrap();
+    }
+
+    /// Mounts it again, which replays its journal.
+    pub fn boot(&self) {
+        self.run("umount root && mount -o loop image root");
     }
 }
 
