@@ -124,6 +124,22 @@ impl Session {
         })
     }
 
+    /// A session for a local server, which has its connection already.
+    pub(crate) fn of(connection: &crate::forward::Connection) -> Self {
+        Self {
+            client: connection.client.clone(),
+            proxy: None,
+            kubeconfig_hint: None,
+            namespace: connection.namespace.clone(),
+            is_namespace_given: false,
+            server: connection.server.clone(),
+            warned: Mutex::default(),
+            discovery: OnceCell::new(),
+            page_size: Some(500),
+            logs_requests: false,
+        }
+    }
+
     /// What the server serves; asked once.
     pub(crate) async fn discovery(&self) -> Result<&Discovery> {
         self.discovery.get_or_try_init(|| Discovery::fetch(self)).await

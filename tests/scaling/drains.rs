@@ -67,6 +67,7 @@ fn a_drain_names_what_goes_down_and_a_deleted_node_stays_cordoned() {
     assert_eq!(named(&limited, "will be down"), ["partner", "pinned"].into(), "{limited}");
     assert_eq!(versions(), before, "a dry run has changed an object");
 
+    a_drain_refuses_to_leave_apps_down(site);
     let warnings = drain(site, "m2 --timeout=120s");
     assert_eq!(named(&warnings, "will be down"), down, "{warnings}");
     assert_eq!(named(&warnings, "is down"), ["port", "sleeper", "victim"].into(), "{warnings}");
@@ -74,6 +75,22 @@ fn a_drain_names_what_goes_down_and_a_deleted_node_stays_cordoned() {
 
     a_deleted_node_stays_cordoned(site);
     ["port", "victim", "several"].into_iter().for_each(|app| site.wait_for_rollout(app).unwrap());
+}
+
+fn a_drain_refuses_to_leave_apps_down(site: &Site) {
+    let pods = || site.run_kubectl("get pods -o jsonpath={.items[*].metadata.resourceVersion}").unwrap();
+    let before = pods();
+    for (flag, is_cordoned) in [("--dry-run=client", false), ("--timeout=120s", true)] {
+        let output = site.cox(&format!("drain m2 --surge --ignore-daemonsets {flag}")).unwrap().output().unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        for part in ["3 apps would stay down", "default/port", "--with-volumes", "--allow-downtime"] {
+            assert!(stderr.contains(part), "{part}: {stderr}");
+        }
+        assert_eq!(stderr.contains("stays cordoned"), is_cordoned, "{stderr}");
+        assert_eq!(site.kubectl.get(&["node", "m2"]).unwrap()["spec"]["unschedulable"] == true, is_cordoned);
+    }
+    assert_eq!(pods(), before, "a refused drain has changed a Pod");
 }
 
 /// m2 is cordoned at first, and takes Pods at the end.
@@ -147,7 +164,8 @@ fn offer_slots(site: &Site, node: &str, count: u32) {
 
 /// Standard error of a drain that succeeds.
 fn drain(site: &Site, arguments: &str) -> String {
-    let output = site.cox(&format!("drain --surge --ignore-daemonsets {arguments}")).unwrap().output().unwrap();
+    let output =
+        site.cox(&format!("drain --surge --allow-downtime --ignore-daemonsets {arguments}")).unwrap().output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{stderr}");
     eprintln!("$ cox drain {arguments}\n{stderr}");

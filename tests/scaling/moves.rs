@@ -42,7 +42,7 @@ pub fn a_drain_starts_the_replacement_first(site: &Site) {
     let load = site.load("single", &site.nodes(), Duration::from_millis(30)).unwrap();
     wait_for_requests(&load);
 
-    let mut command = site.cox("drain m2 --surge --timeout=240s").unwrap();
+    let mut command = site.cox("drain m2 --surge --allow-downtime --timeout=240s").unwrap();
     let drain = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     // A budget that needs both Pods keeps the old one. With minAvailable 1, a plain drain would never end.
     let has_two = |budget: &Value| budget["status"]["currentHealthy"] == 2;

@@ -1,6 +1,5 @@
 //! `drain`: cordons a node and evicts its Pods.
 
-pub mod mover;
 pub mod plan;
 pub mod simulation;
 mod surge;
@@ -14,6 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use views::core::v1::Pod;
 
 use self::plan::{Exemption, LookupFailure, LookupFailures, Options, Verdict, daemon_set_path, eviction, verdict};
+pub use self::surge::preview;
 use super::pods::{items, pod_resource, text};
 use super::taint::{node_words, set_one};
 use super::wait::until_gone;
@@ -25,8 +25,9 @@ use crate::session::{Query, Session};
 use crate::target;
 
 pub(super) const FLAGS: &str = "
-      --surge                          Start each Pod's replacement first if its Deployment allows it; warn of downtime
-      --with-volumes                   With --surge, also move the node's local-path claims to other nodes
+      --surge                          Start replacements first, move claims with a standby; fail if an app stays down
+      --with-volumes                   With --surge, move all of the node's local-path claims to other nodes
+      --allow-downtime                 With --surge, only warn of the apps that stay down while the node is cordoned
       --ignore-daemonsets              Skip Pods managed by a DaemonSet
       --delete-emptydir-data           Also evict Pods with emptyDir volumes; their data is lost
       --delete-local-data              Old name of --delete-emptydir-data
@@ -47,7 +48,6 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         bail!("USAGE: drain NODE [flags]\nSee 'cox drain -h' for help and examples");
     }
     let session = Session::open(args).await?;
-    let mover = args.on("with-volumes").then(|| mover::connect(session.client.clone())).transpose()?;
     let nodes = target::targets(&session, args, &node_words(args)).await?;
     for node in &nodes {
         set_one(&session, args, node, true).await?;
@@ -62,7 +62,7 @@ pub(super) async fn run(args: &Args) -> Result<()> {
         pending.push((node.name.clone(), why));
     };
     if args.on("surge") {
-        surge::drain(&session, args, &nodes, simulation::simulator(), mover.as_deref(), report).await?;
+        surge::drain(&session, args, &nodes, simulation::simulator(), report).await?;
     } else {
         for node in &nodes {
             if let Err(error) = one(&session, args, node).await {

@@ -123,7 +123,7 @@ const RULES: &[Rule] = &[
     rule(&["delete"], PRINT_FLAGS, NoEffect("delete prints no objects")),
     rule(&["diff"], &["force-conflicts"], NoEffectWithout(&["server-side"])),
     rule(&["drain"], &["surge"], ConflictsWith(&["grace-period", "disable-eviction"])),
-    rule(&["drain"], &["with-volumes"], Requires(&["surge"])),
+    rule(&["drain"], &["with-volumes", "allow-downtime"], Requires(&["surge"])),
     rule(&["drain"], &["with-volumes"], ConflictsWith(&["pod-selector"])),
     rule(&["events"], &["since"], Requires(&["history"])),
     rule(&["events"], &["watch", "chunk-size"], ConflictsWith(&["history"])),

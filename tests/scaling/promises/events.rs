@@ -188,7 +188,7 @@ fn scale_down_during_downloads(stage: &Stage<'_>) -> Result<()> {
 fn drain(stage: &mut Stage<'_>, flags: &str) -> Result<()> {
     let node = format!("m{}", stage.target);
     for flag in ["--dry-run=client", "--timeout=240s"] {
-        let line = format!("drain {node} --surge{flags} --ignore-daemonsets {flag}");
+        let line = format!("drain {node} --surge{flags} --allow-downtime --ignore-daemonsets {flag}");
         let output = stage.try_cox(&line)?;
         if !output.is_success {
             stage.report(Promise::KeepsServing, &node, &format!("`cox {line}` failed: {}", output.stderr));
@@ -212,7 +212,7 @@ fn join(stage: &Stage<'_>) -> Result<()> {
 /// The machine keeps running after its Node is deleted.
 fn leave(stage: &Stage<'_>) -> Result<()> {
     let node = format!("m{SPARE}");
-    stage.cox(&format!("drain {node} --surge --ignore-daemonsets --timeout=240s"))?;
+    stage.cox(&format!("drain {node} --surge --allow-downtime --ignore-daemonsets --timeout=240s"))?;
     stage.cox(&format!("delete node {node}"))?;
     sleep(OBSERVATION);
     let app = App::new("newcomer").pod("nodeSelector", json!({"kubernetes.io/hostname": node}));

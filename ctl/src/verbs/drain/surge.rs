@@ -1,10 +1,11 @@
-//! `drain --surge`: moves the Pods whose replacement can start first, and then evicts the others.
+//! `drain --surge`: moves claims, then the Pods whose replacement can start first, and then evicts the other Pods.
 
 mod claims;
 mod downtime;
 mod forecast;
 mod moves;
 mod plan;
+pub mod preview;
 mod report;
 mod templates;
 #[cfg(test)]
@@ -14,16 +15,16 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, anyhow, ensure};
 use json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use views::core::v1::Pod;
 
-use self::claims::Claims;
+pub(super) use self::claims::Standby;
+use self::claims::{ClaimPlan, Claims, Scope};
 use self::downtime::{Cause, Loss};
 use self::forecast::Drain;
 use self::plan::Owners;
-use self::report::Report;
-use super::mover::Mover;
+use self::report::{Refusal, Report};
 use super::simulation::Simulator;
 use super::{evict_all, pods_to_evict};
 use crate::Target;
@@ -34,6 +35,7 @@ use crate::output::DryRun;
 use crate::session::{Query, Session};
 use crate::verbs::pods::items;
 
+const TIMED_OUT: &str = "timed out; raise --timeout to wait longer";
 const RIGHTS: &str = "--surge needs the rights to patch Pods, and to list ReplicaSets and Deployments";
 
 /// A kind of controller, and the resources of `apps/v1` that describe its Pods' workloads.
@@ -46,17 +48,18 @@ struct OwnerKind {
 const DEPLOYMENTS: OwnerKind = OwnerKind { controller: "ReplicaSet", resources: &["replicasets", "deployments"] };
 const STATEFUL_SETS: OwnerKind = OwnerKind { controller: "StatefulSet", resources: &["statefulsets"] };
 
-/// Drains cordoned nodes, and passes each node that fails to `report`. With a `mover`, their claims move first.
+/// Drains cordoned nodes, and passes each node that fails to `report`.
 ///
 /// Nothing is evicted until the moves from all nodes have ended, because a replacement may need a Pod that cannot move,
-/// such as its database. If the moves time out or cannot be requested, nothing is evicted at all. An app that
-/// goes down is a warning, and no failure.
+/// such as its database. If the moves time out or cannot be requested, nothing is evicted at all.
+///
+/// # Errors
+/// An app would stay down, and `--allow-downtime` is not given. Nothing has been moved or evicted then.
 pub(super) async fn drain(
     session: &Session,
     args: &Args,
     nodes: &[Target],
     simulator: Option<Simulator>,
-    mover: Option<&dyn Mover>,
     mut report: impl FnMut(&Target, &anyhow::Error),
 ) -> Result<()> {
     let dry = DryRun::of(args)?;
@@ -68,36 +71,48 @@ pub(super) async fn drain(
             Err(error) => report(node, &error),
         }
     }
-    // A claim's move must be undone before the command ends.
-    let interrupt = mover.map(|_| Interrupt::listen()).transpose()?;
-    let cancel = interrupt.as_ref().map(|it| it.cancel.clone()).unwrap_or_default();
-    let claims = mover.map(|mover| Claims { session, args, mover, deadline, interrupt: cancel.clone() });
-    let mut pods: Vec<Pod<'_>> = selected.iter().flat_map(|(_, pods)| pods).filter_map(view).collect();
+    let scope = match (args.on("with-volumes"), args.has("pod-selector")) {
+        (true, _) => Scope::All,
+        (false, false) => Scope::Standbys,
+        (false, true) => Scope::StandbysOfPods,
+    };
+    let allows_downtime = args.on("allow-downtime");
+    let (mut interrupt, mut cancel) = (None, CancellationToken::new());
+    let pods: Vec<Pod<'_>> = selected.iter().flat_map(|(_, pods)| pods).filter_map(view).collect();
     let nodes: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
     let (mut owners, mut downtime) = (Owners::default(), Report::default());
     let moved = async {
         // A node that has refused to be drained keeps its claims.
         let homes: Vec<&str> = selected.iter().map(|(node, _)| node.name.as_str()).collect();
-        let drain = Drain { session, simulator, nodes: nodes.clone(), pods: &pods, relocations: &[] };
-        let relocations = match &claims {
-            Some(claims) => claims.plan(&drain, &homes).await?,
-            None => Vec::new(),
-        };
-        let relocated = relocations.iter().flat_map(|it| it.group.pods());
-        let mut moved: BTreeSet<String> = relocated.map(|pod| pod.metadata().uid().to_owned()).collect();
-        pods.retain(|pod| !moved.contains(pod.metadata().uid()));
-        let drain = Drain { session, simulator, nodes: nodes.clone(), pods: &pods, relocations: &relocations };
-        let plan = unless_cancelled(&cancel, plan_moves(&drain, &mut owners, &mut downtime, dry)).await?;
-        if let Some(claims) = &claims {
-            claims.run(&relocations, dry).await?;
+        let (claims, warn) = (&ClaimPlan::default(), &print_warning);
+        let drain = Drain { session, simulator, nodes: &nodes, pods: &pods, claims, surges: true, warn };
+        let planning = claims::plan(&drain, &homes, scope);
+        let claims = &match deadline {
+            Some(deadline) => timeout_at(deadline, planning).await.map_err(|_| anyhow!(TIMED_OUT))?,
+            None => planning.await,
+        }?;
+        let (mut moved, rest) = (claims.moved_pods(), claims.others(&pods));
+        let drain = Drain { pods: &rest, claims, ..drain };
+        let plan = plan_moves(&drain, &mut owners, dry).await?;
+        let outlook = report::assess(session, &owners, &plan.losses, warn).await;
+        if let Some(refusal) = Refusal::of(&drain, &outlook, dry).filter(|_| !allows_downtime) {
+            return Err(refusal.into());
         }
+        downtime.warn(outlook);
+        if dry == DryRun::No && !claims.relocations.is_empty() {
+            // A claim's move must be undone before the command ends.
+            cancel = interrupt.insert(Interrupt::listen()?).cancel.clone();
+        }
+        Claims { session, args, deadline, interrupt: cancel.clone() }.run(&claims.relocations, dry).await?;
         let surged = unless_cancelled(&cancel, move_pods(session, plan, &owners, &mut downtime, dry, deadline)).await?;
         moved.extend(surged.into_iter().map(str::to_owned));
         anyhow::Ok(moved)
     };
+    let moved = moved.await;
     let exit = || interrupt.as_ref().and_then(|it| it.exit_code()).map_or(Ok(()), |code| Err(Exit(code).into()));
-    let moved = match moved.await {
+    let moved = match moved {
         Ok(moved) => moved,
+        Err(error) if error.is::<Refusal>() => return Err(error),
         Err(error) => {
             for (node, _) in &selected {
                 report(node, &error);
@@ -121,6 +136,11 @@ pub(super) async fn drain(
     exit()
 }
 
+/// `cox cluster` passes on the lines of a drain that start like this.
+fn print_warning(text: &str) {
+    eprintln!("Warning: {text}");
+}
+
 async fn unless_cancelled<T>(cancel: &CancellationToken, work: impl Future<Output = Result<T>>) -> Result<T> {
     cancel.run_until_cancelled(work).await.context("interrupted")?
 }
@@ -135,13 +155,8 @@ struct MovePlan<'p> {
     losses: Vec<Loss>,
 }
 
-/// Finds the Pods that can move, and warns of the downtime that the others will cause.
-async fn plan_moves<'p>(
-    drain: &Drain<'p>,
-    owners: &mut Owners,
-    report: &mut Report,
-    dry: DryRun,
-) -> Result<MovePlan<'p>> {
+/// Finds the Pods that can move, and predicts the losses of the others.
+async fn plan_moves<'p>(drain: &Drain<'p>, owners: &mut Owners, dry: DryRun) -> Result<MovePlan<'p>> {
     let session = drain.session;
     // A Pod that does not serve has nothing to lose, and its replacement may never become ready either.
     let mut movable: Vec<Pod<'p>> = drain.pods.iter().copied().filter(|pod| plan::is_serving(*pod)).collect();
@@ -153,7 +168,6 @@ async fn plan_moves<'p>(
         check_right_to_patch(session, &movable).await?;
     }
     let losses = forecast::predict(drain, owners).await;
-    report.warn(session, owners, &losses).await;
     Ok(MovePlan { movable, losses })
 }
 
@@ -180,7 +194,7 @@ async fn move_pods<'p>(
         losses.retain(|loss| !(loss.is_blocked_move() && moved.contains(loss.pod().metadata().uid())));
         let failed = likely.iter().filter(|pod| !moved.contains(pod.metadata().uid()));
         losses.extend(failed.map(|pod| Loss::new(*pod, Cause::MoveFailed)));
-        report.warn(session, owners, &losses).await;
+        report.warn(report::assess(session, owners, &losses, &print_warning).await);
     }
     Ok(moved)
 }

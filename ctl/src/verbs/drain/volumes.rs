@@ -3,13 +3,14 @@
 use json::Value;
 use views::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
+use super::surge::Standby;
 use crate::flags::Args;
 use crate::session::Session;
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// Prints a warning for each such claim, with the command that moves it. Claims that cannot be read are skipped: a
-/// drain does not need that right. So are those that `--with-volumes` moves.
+/// drain does not need that right. So are those that `--surge` plans to move.
 pub(super) async fn warn(session: &Session, args: &Args, node: &str, pods: &[&Value]) {
     let mut claims: Vec<(&str, &str, Vec<&str>)> = Vec::new();
     for pod in pods.iter().copied().map(Pod::of).filter(|pod| !pod.is_finished()) {
@@ -31,10 +32,18 @@ pub(super) async fn warn(session: &Session, args: &Args, node: &str, pods: &[&Va
             && is_on_one_node(PersistentVolume::of(&volume))
         {
             let is_movable = client::local_volumes::is_local_path(PersistentVolume::of(&volume));
-            if is_movable && args.on("with-volumes") {
+            let standby = Standby::of(PersistentVolume::of(&volume));
+            if is_movable && (args.on("with-volumes") || args.on("surge") && standby.is_requested) {
                 continue;
             }
             let users = users.join(", ");
+            if let Some(target) = standby.node.filter(|_| is_movable && standby.is_requested) {
+                eprintln!(
+                    "Warning: claim {namespace}/{claim} is stored on {node}. Once all its Pods have stopped, the \
+                     cluster hands it over to its standby on {target}. Until then these Pods are down: {users}"
+                );
+                continue;
+            }
             eprintln!(
                 "Warning: claim {namespace}/{claim} is stored on {node}, so these Pods cannot run elsewhere: {users}"
             );

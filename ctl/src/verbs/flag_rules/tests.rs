@@ -242,6 +242,7 @@ fn rules_refuse_or_warn() {
         ("drain", "--surge --disable-eviction", Err("--surge cannot be used with --disable-eviction")),
         ("drain", "--with-volumes", Err("--with-volumes requires --surge")),
         ("drain", "--with-volumes --surge=false", Err("--with-volumes requires --surge")),
+        ("drain", "--allow-downtime", Err("--allow-downtime requires --surge")),
         ("drain", "--surge=false --disable-eviction", Ok("")),
         ("get", "--raw=/a -o json", Ok("--output has no effect with --raw")),
         ("logs", "-l a=b --pod-running-timeout=1m", Ok("--pod-running-timeout has no effect with --selector")),

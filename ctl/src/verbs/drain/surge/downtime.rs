@@ -22,6 +22,8 @@ pub(super) enum Cause {
     /// The scheduler finds no node for an extra Pod, for this reason.
     NoRoom(String),
     MoveFailed,
+    /// The drain starts no replacement first.
+    Evicted,
     /// Its claim moves to this node.
     ClaimMoves(String),
     /// A replacement of higher priority needs its room.
@@ -64,6 +66,7 @@ impl fmt::Display for Loss {
             Cause::Refused(message) => write!(f, "Pod {name} cannot move because an extra Pod is refused: {message}"),
             Cause::NoRoom(reason) => return write!(f, "no other node fits Pod {name}: {reason}"),
             Cause::MoveFailed => write!(f, "the move of Pod {name} has failed"),
+            Cause::Evicted => write!(f, "Pod {name} is evicted"),
             Cause::ClaimMoves(node) => write!(f, "Pod {name} restarts on {node}, where its claim moves"),
             Cause::Preempted => write!(f, "a replacement of higher priority preempts Pod {name}"),
             Cause::Asleep => f.write_str("it sleeps and cannot wake"),
@@ -91,9 +94,16 @@ pub(super) struct Downtime {
     pub impact: Impact,
     /// The loss that explains it best.
     pub loss: Loss,
+    /// Whether one of the lost Pods gets requests now, or would wake for one.
+    serves: bool,
 }
 
 impl Downtime {
+    /// Whether the drain needs the user's consent: it takes down an app that serves, and that cannot come back.
+    pub(super) fn blocks(&self) -> bool {
+        self.impact == Impact::StaysDown && self.serves
+    }
+
     pub(super) fn warning(&self, workload: &Workload) -> String {
         let impact = match self.impact {
             Impact::FewerReplicas => "will have fewer replicas:",
@@ -133,7 +143,8 @@ pub(super) fn of(
             (Impact::Down, losses.iter().find(|loss| loss.cause != Cause::NotReady)?)
         };
         let is_covered = impact >= Impact::Down && is_covered(loss.pod(), services, &survivors);
-        Some(Downtime { impact: if is_covered { Impact::Covered } else { impact }, loss: Loss::clone(loss) })
+        let serves = losses.iter().any(|loss| is_serving(loss.pod()) || loss.cause == Cause::Asleep);
+        Some(Downtime { impact: if is_covered { Impact::Covered } else { impact }, loss: Loss::clone(loss), serves })
     };
     by_workload.iter().filter_map(|(workload, all)| Some((workload.clone(), downtime(workload, all)?))).collect()
 }

@@ -9,8 +9,9 @@ use api::NamespacedName;
 use json::Value;
 use views::Object;
 use views::core::v1::Pod;
+use volume_api::placement::{SUFFIX, replacement};
 
-use super::claims::Relocation;
+use super::claims::{ClaimPlan, Relocation};
 use super::downtime::{Cause, Loss};
 use super::plan::{Owners, is_active, is_serving};
 use super::{DEPLOYMENTS, STATEFUL_SETS, is_allowed, list_all, read_owners, templates};
@@ -19,30 +20,34 @@ use crate::session::Session;
 use crate::verbs::drain::simulation::{Prediction, Simulation, Simulator};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Ends the name and the UID of a simulated Pod. No real name has a colon.
-const SUFFIX: &str = ":replacement";
 
 /// What a drain involves.
+#[derive(Clone, Copy)]
 pub(super) struct Drain<'a> {
     pub session: &'a Session,
     pub simulator: Option<Simulator>,
     /// The nodes that are cordoned, or would be.
-    pub nodes: Vec<&'a str>,
-    /// The Pods that must leave them, without those of `relocations`.
+    pub nodes: &'a [&'a str],
+    /// The Pods that must leave them, without those whose claims move.
     pub pods: &'a [Pod<'a>],
-    /// The claims that move first.
-    pub relocations: &'a [Relocation],
+    pub claims: &'a ClaimPlan,
+    /// Whether a Pod's replacement starts first, if its workload allows that.
+    pub surges: bool,
+    /// Reports a warning to the user.
+    pub warn: &'a dyn Fn(&str),
 }
 
 /// The losses of a drain. `owners` has those of the serving Pods, and gains those of the losses.
 ///
-/// If something cannot be found out, it prints one warning, and assumes that the Pods concerned fit on another node.
+/// If something cannot be found out, it warns once, and assumes that the Pods concerned fit on another node, unless a
+/// `local-path` claim keeps them.
 pub(super) async fn predict(drain: &Drain<'_>, owners: &mut Owners) -> Vec<Loss> {
     let mut forecast = Forecast { drain, owners, moving: Vec::new(), losses: Vec::new(), first_error: None };
     for &pod in drain.pods.iter().filter(|pod| is_active(**pod)) {
         match forecast.owners.obstacle(pod) {
             _ if forecast.owners.is_scaled_to_zero(pod) => {}
             _ if !is_serving(pod) => forecast.losses.push(Loss::new(pod, Cause::NotReady)),
+            _ if !drain.surges => forecast.losses.push(Loss::new(pod, Cause::Evicted)),
             Some(obstacle) => forecast.losses.push(Loss::new(pod, Cause::Obstacle(obstacle))),
             None if forecast.owners.names_node(pod) => forecast.losses.push(Loss::new(pod, Cause::NodeName)),
             None => forecast.moving.push(pod),
@@ -51,9 +56,14 @@ pub(super) async fn predict(drain: &Drain<'_>, owners: &mut Owners) -> Vec<Loss>
     let result = tokio::time::timeout(TIMEOUT, forecast.run()).await;
     forecast.note(result.unwrap_or_else(|_| Err(anyhow!("timed out after {} s", TIMEOUT.as_secs()))));
     if let Some(error) = forecast.first_error {
-        eprintln!("Warning: it is unknown whether all apps can run on the other nodes: {error:#}");
+        (drain.warn)(&format!("it is unknown whether all apps can run on the other nodes: {error:#}"));
+        for loss in forecast.losses.iter_mut().filter(|loss| loss.unschedulable.is_none()) {
+            let is_scheduled = loss.pod().metadata().controller().is_some() && !forecast.owners.names_node(loss.pod());
+            let group = drain.claims.keeping(loss.pod()).filter(|_| is_scheduled);
+            loss.unschedulable = group.map(|group| format!("it needs {group} on this node"));
+        }
     }
-    forecast.losses.extend(Relocation::losses(drain.relocations));
+    forecast.losses.extend(Relocation::losses(&drain.claims.relocations));
     forecast.losses
 }
 
@@ -73,7 +83,7 @@ impl Forecast<'_> {
     }
 
     async fn run(&mut self) -> Result<()> {
-        let Drain { session, simulator, nodes, pods, relocations } = self.drain;
+        let Drain { session, simulator, nodes, pods, claims: ClaimPlan { relocations, .. }, .. } = self.drain;
         let checked = self.check_quotas().await;
         self.note(checked);
         let sleepers = self.note(templates::of_sleepers(session).await).unwrap_or_default();
@@ -94,7 +104,7 @@ impl Forecast<'_> {
             }
         }
         nodes.iter().for_each(|node| simulation.set_cordoned(node, true));
-        for relocation in *relocations {
+        for relocation in relocations {
             read_owners(session, self.owners, &Vec::from_iter(relocation.group.pods()), DEPLOYMENTS).await?;
             relocation.group.pods().for_each(|pod| simulation.remove(&key(pod)));
             for pod in relocation.returning() {
@@ -172,7 +182,7 @@ impl Forecast<'_> {
 
     /// Places the Pod's replacement, or returns why no node fits it.
     async fn replace(&mut self, simulation: &mut dyn Simulation, pod: Pod<'_>) -> Result<Option<String>> {
-        let pod = Relocation::after(self.drain.relocations, replacement(pod));
+        let pod = Relocation::after(&self.drain.claims.relocations, replacement(pod));
         let victims = match self.note(simulation.place(&pod).await) {
             Some(Prediction::Unschedulable(reason)) => return Ok(Some(reason)),
             Some(Prediction::Fits { victims, .. }) => victims,
@@ -191,7 +201,7 @@ impl Forecast<'_> {
 
     /// Why no node fits the Pod of a sleeping workload. It takes no room, because the workload may never wake.
     async fn try_waking(&mut self, simulation: &mut dyn Simulation, pod: Pod<'_>) -> Option<String> {
-        let pod = Relocation::after(self.drain.relocations, replacement(pod));
+        let pod = Relocation::after(&self.drain.claims.relocations, replacement(pod));
         let prediction = self.note(simulation.place(&pod).await);
         simulation.remove(&key(Pod::of(&pod)));
         match prediction? {
@@ -218,18 +228,4 @@ fn scheduling_order(pods: &[Pod<'_>]) -> Vec<usize> {
         order.insert((Reverse(pod.spec().priority().unwrap_or(0)), *turn, index));
     }
     order.into_iter().map(|(_, _, index)| index).collect()
-}
-
-/// A Pod like this one that has no node yet.
-pub(super) fn replacement(pod: Pod<'_>) -> Value {
-    let mut copy = pod.json().clone();
-    copy["metadata"]["name"] = format!("{}{SUFFIX}", pod.metadata().name()).into();
-    copy["metadata"]["uid"] = format!("{}{SUFFIX}", pod.metadata().uid()).into();
-    copy["spec"]["nodeName"] = Value::Null;
-    copy["status"] = json::json!({});
-    // It gets new claims for these, which no node holds yet.
-    if let Some(volumes) = copy.pointer_mut("/spec/volumes").and_then(Value::as_array_mut) {
-        volumes.retain(|volume| volume["ephemeral"].is_null());
-    }
-    copy
 }

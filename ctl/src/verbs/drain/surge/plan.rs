@@ -13,7 +13,7 @@ use views::meta::v1::ObjectMeta;
 
 /// What Pods are replicas of. It displays as in `Deployment shop/web`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Workload {
+pub struct Workload {
     pub namespace: String,
     pub name: String,
     pub kind: String,

@@ -1,4 +1,4 @@
-//! Prints which workloads a drain is about to take down, and afterwards which of them cannot come back.
+//! Reports which workloads a drain is about to take down, and afterwards which of them cannot come back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +7,9 @@ use util::terminal::escape_line;
 use views::core::v1::{Pod, Service};
 
 use super::downtime::{self, Cause, Downtime, Impact, Loss, Recovery};
+use super::forecast::Drain;
 use super::plan::{Owners, Workload};
+use crate::output::DryRun;
 use crate::session::{Query, Session};
 use crate::verbs::pods::items;
 
@@ -15,32 +17,68 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Controllers and the scheduler have 5 s to replace the evicted Pods.
 const MAX_POLLS: u32 = 10;
 
+/// What a drain does to each workload that suffers.
+pub(super) type Outlook = BTreeMap<Workload, Downtime>;
+
+/// What `losses` do to the Pods that exist now. It warns of the namespaces that it cannot read.
+pub(super) async fn assess(session: &Session, owners: &Owners, losses: &[Loss], warn: &dyn Fn(&str)) -> Outlook {
+    let mut outlook = Outlook::new();
+    for namespace in super::namespaces(&losses.iter().map(Loss::pod).collect::<Vec<_>>()) {
+        let pods = match session.list(&format!("/api/v1/namespaces/{namespace}/pods"), &Query::new()).await {
+            Ok(pods) => pods,
+            Err(error) => {
+                warn(&format!("cannot find out which apps in namespace {namespace} will be down: {error:#}"));
+                continue;
+            }
+        };
+        // Without the Services, each workload is judged by its own Pods, which errs towards a warning.
+        let services = session.list(&format!("/api/v1/namespaces/{namespace}/services"), &Query::new()).await;
+        let services = services.unwrap_or_default();
+        outlook.extend(downtime::of(
+            owners,
+            &items(&pods, "/items").map(Pod::of).collect::<Vec<_>>(),
+            &items(&services, "/items").map(Service::of).collect::<Vec<_>>(),
+            &losses.iter().filter(|loss| loss.pod().metadata().namespace() == namespace).collect::<Vec<_>>(),
+        ));
+    }
+    outlook
+}
+
+/// The error of a drain that would leave apps down.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Refusal(String);
+
+impl Refusal {
+    /// `None` if no app that serves stays down.
+    pub(super) fn of(drain: &Drain<'_>, outlook: &Outlook, dry: DryRun) -> Option<Self> {
+        let blocking: Vec<(&Workload, &Downtime)> = outlook.iter().filter(|(_, it)| it.blocks()).collect();
+        let apps = match blocking.len() {
+            0 => return None,
+            1 => "an app".to_owned(),
+            count => format!("{count} apps"),
+        };
+        let mut lines = vec![format!("cannot drain {}: {apps} would stay down", drain.nodes.join(", "))];
+        lines.extend(blocking.iter().map(|(workload, it)| format!("  {}", it.warning(workload))));
+        let has_claim = blocking.iter().any(|(_, it)| drain.claims.keeping(it.loss.pod()).is_some());
+        let remedy = if has_claim { "pass --with-volumes to move the claims too" } else { "make room on another node" };
+        lines.push(format!("hint: {remedy}, or pass --allow-downtime to drain anyway"));
+        if dry == DryRun::No {
+            let nodes = drain.nodes.join(" ");
+            lines.push(format!("hint: no Pod was evicted. The node stays cordoned until `cox uncordon {nodes}`"));
+        }
+        Some(Self(lines.join("\n")))
+    }
+}
+
 /// The workloads that have been warned of.
 #[derive(Default)]
-pub(super) struct Report(BTreeMap<Workload, Downtime>);
+pub(super) struct Report(Outlook);
 
 impl Report {
-    /// Warns of what `losses` do to the Pods that exist now, unless it has warned of as much before.
-    pub(super) async fn warn(&mut self, session: &Session, owners: &Owners, losses: &[Loss]) {
-        let earlier = std::mem::take(&mut self.0);
-        for namespace in super::namespaces(&losses.iter().map(Loss::pod).collect::<Vec<_>>()) {
-            let pods = match session.list(&format!("/api/v1/namespaces/{namespace}/pods"), &Query::new()).await {
-                Ok(pods) => pods,
-                Err(error) => {
-                    eprintln!("Warning: cannot find out which apps in namespace {namespace} will be down: {error:#}");
-                    continue;
-                }
-            };
-            // Without the Services, each workload is judged by its own Pods, which errs towards a warning.
-            let services = session.list(&format!("/api/v1/namespaces/{namespace}/services"), &Query::new()).await;
-            let services = services.unwrap_or_default();
-            self.0.extend(downtime::of(
-                owners,
-                &items(&pods, "/items").map(Pod::of).collect::<Vec<_>>(),
-                &items(&services, "/items").map(Service::of).collect::<Vec<_>>(),
-                &losses.iter().filter(|loss| loss.pod().metadata().namespace() == namespace).collect::<Vec<_>>(),
-            ));
-        }
+    /// Warns of each workload, unless it has warned of as much before.
+    pub(super) fn warn(&mut self, outlook: Outlook) {
+        let earlier = std::mem::replace(&mut self.0, outlook);
         for (workload, downtime) in &self.0 {
             if earlier.get(workload).is_none_or(|earlier| earlier.impact < downtime.impact) {
                 eprintln!("Warning: {}", downtime.warning(workload));

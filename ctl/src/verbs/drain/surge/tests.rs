@@ -108,6 +108,21 @@ fn a_workload_is_down_if_no_ready_replica_remains() {
 }
 
 #[test]
+fn only_an_app_that_serves_and_stays_down_blocks_a_drain() {
+    let (ready, unready) = (pod("one", "ReplicaSet", "new"), object("two", Some(("ReplicaSet", "new"))));
+    for (losses, expected) in [
+        (vec![loss(&ready, Cause::Evicted, true)], true),
+        (vec![loss(&ready, Cause::Evicted, false)], false),
+        (vec![loss(&unready, Cause::NotReady, true)], false),
+        (vec![loss(&unready, Cause::NotReady, true), loss(&ready, Cause::Evicted, true)], true),
+        (vec![loss(&unready, Cause::Asleep, true)], true),
+    ] {
+        let downtime = downtime::of(&owners(json!({})), &[], &[], &Vec::from_iter(&losses));
+        assert_eq!(Vec::from_iter(downtime.values().map(|it| it.blocks())), [expected], "{losses:?}");
+    }
+}
+
+#[test]
 fn a_workload_is_not_down_while_others_serve_all_its_services() {
     let (mut own, mut other) = (pod("one", "ReplicaSet", "new"), pod("other", "StatefulSet", "other"));
     own["metadata"]["labels"] = json!({"app": "web", "track": "stable"});
@@ -160,6 +175,12 @@ fn a_move_has_failed_only_when_the_request_is_gone() {
     assert_eq!(progress(None, "web"), Progress::Gone);
 }
 
+fn database() -> Value {
+    let mut db = pod("db", "StatefulSet", "db");
+    db["spec"] = json!({"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
+    db
+}
+
 /// How the fake cluster behaves.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Scenario {
@@ -171,6 +192,8 @@ enum Scenario {
     NoController,
     /// The forecast finds no node for the Pod, which then moves after all.
     NoRoom,
+    /// `db` has a local-path claim without a standby, and the client has no scheduler.
+    LocalClaim,
     NotReady,
     AdmissionRefuses,
     MayNotPatch,
@@ -203,7 +226,15 @@ impl Cluster {
             (_, "replicasets") if self.scenario == Scenario::MayNotList => (403, json!({})),
             (_, "replicasets") => list(vec![replica_set("new")]),
             (_, "deployments") => list(vec![object("app", None)]),
+            (_, "persistentvolumes") if self.scenario == Scenario::LocalClaim => list(vec![json!({
+                "metadata": {"name": "pvc-1", "annotations": {client::volumes::PROVISIONED_BY: "coxswain/local-path"}},
+                "spec": {"nodeAffinity": client::local_volumes::affinity("a", false),
+                    "claimRef": {"namespace": "shop", "name": "data"}},
+                "status": {"phase": "Bound"},
+            })]),
+            (_, "persistentvolumeclaims") => list(vec![object("data", None)]),
             (_, "resourcequotas" | "horizontalpodautoscalers" | "services" | "statefulsets") => list(Vec::new()),
+            (_, "persistentvolumes" | "nodes" | "storageclasses" | "jobs" | "cronjobs") => list(Vec::new()),
             (_, "web") => self.read_web(),
             _ if request.query.contains("metadata.name") => match self.read_web() {
                 (200, web) => list(vec![web]),
@@ -215,7 +246,7 @@ impl Cluster {
                 if self.scenario == Scenario::NotReady {
                     web["status"] = json!({});
                 }
-                let pods = [("a", pod("db", "StatefulSet", "db")), ("b", web)];
+                let pods = [("a", database()), ("b", web)];
                 let node = request.query.split_once("spec.nodeName%3D").map_or("", |(_, rest)| &rest[..1]);
                 list(pods.into_iter().filter(|it| node.is_empty() || it.0 == node).map(|it| it.1).collect())
             }
@@ -259,7 +290,8 @@ async fn drain_both(scenario: Scenario, flags: &str) -> (String, Vec<String>) {
     let mut errors = Vec::new();
     let full: Simulator = |_| Box::pin(async { Ok(Box::new(Full) as Box<dyn Simulation>) });
     let report = |node: &Target, error: &anyhow::Error| errors.push(format!("{}: {error:#}", node.name));
-    drain(&session, &args, &nodes, (scenario == Scenario::NoRoom).then_some(full), None, report).await.unwrap();
+    let result = drain(&session, &args, &nodes, (scenario == Scenario::NoRoom).then_some(full), report).await;
+    errors.extend(result.err().map(|refusal| refusal.to_string()));
     let change = |request: &Request| {
         let action = match request.method.as_str() {
             _ if request.query.contains("dryRun") || request.body.contains("dryRun") => "try",
@@ -283,8 +315,9 @@ async fn evictions_follow_the_moves_of_all_nodes() {
         (Scenario::Fails, "", "move web, evict db, evict web"),
         (Scenario::AdmissionRefuses, "", "move web, evict db, evict web"),
         (Scenario::NoController, "", "move web, withdraw web, evict db, evict web"),
-        (Scenario::NoRoom, "", "move web, evict db"),
-        (Scenario::NoRoom, "--dry-run=server", "try db, try web"),
+        (Scenario::NoRoom, "--allow-downtime", "move web, evict db"),
+        (Scenario::LocalClaim, "--allow-downtime", "move web, evict db"),
+        (Scenario::NoRoom, "--allow-downtime --dry-run=server", "try db, try web"),
         (Scenario::NotReady, "", "evict db, evict web"),
         (Scenario::Moves, "--dry-run=client", ""),
         (Scenario::Moves, "--dry-run=server", "try web, try db"),
@@ -304,4 +337,35 @@ async fn nothing_is_evicted_after_a_timeout_or_without_the_rights() {
         assert_eq!(changes, expected, "{scenario:?}");
         assert!(errors.len() == 2 && errors.iter().all(|error| error.contains(cause)), "{errors:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_that_would_leave_an_app_down_changes_no_pod() {
+    for (scenario, flags, parts, absent) in [
+        (Scenario::NoRoom, "", ["2 apps would stay down", "stays cordoned"], "--with-volumes"),
+        (
+            Scenario::NoRoom,
+            "--dry-run=server",
+            ["Deployment shop/app will be down", "--allow-downtime"],
+            "stays cordoned",
+        ),
+        (Scenario::LocalClaim, "", ["it needs claim shop/data", "--with-volumes"], "shop/app"),
+    ] {
+        let (changes, errors) = drain_both(scenario, flags).await;
+        assert_eq!((changes.as_str(), errors.len()), ("", 1), "{scenario:?} {flags}: {errors:?}");
+        assert!(parts.iter().all(|part| errors[0].contains(part)) && !errors[0].contains(absent), "{}", errors[0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_preview_starts_no_replacement_first() {
+    let mut cluster = Cluster { scenario: Scenario::LocalClaim, reads: 0, evicted: Vec::new() };
+    let (session, log) = fake_session(move |request| cluster.respond(request));
+    let pods = [database(), moving(false, "")];
+    let preview = preview::predict(&session, None, "a", &pods, Scope::Standbys).await.unwrap();
+    let outages = Vec::from_iter(preview.outages.iter().map(|it| (it.pods.concat(), it.blocks)));
+    assert_eq!(outages, [("web".to_owned(), false), ("db".to_owned(), true)]);
+    assert_eq!((preview.serving.len(), preview.warnings.len()), (2, 1), "{preview:?}");
+    assert!(preview::predict(&session, None, "a", &pods, Scope::All).await.is_err());
+    assert!(log.lock().unwrap().iter().all(|request| request.method == "GET"));
 }

@@ -7,12 +7,36 @@ use client::local_volumes::{claims, uses};
 use json::{Value, json};
 use views::Object;
 use views::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
-use volume_api::standby::{Phase, STATE_ANNOTATION, State};
+use volume_api::standby::{ANNOTATION, Mode, Phase, STATE_ANNOTATION, State};
 
 use crate::verbs::drain::surge::plan::is_serving;
 use crate::verbs::drain::surge::templates::pod_of;
 use crate::verbs::pods::{items, text};
 use crate::verbs::stateful_claims;
+
+/// What a volume records of its standby.
+#[derive(Clone, Debug, Default)]
+pub(in crate::verbs::drain) struct Standby {
+    /// Whether its claim or class asks for one.
+    pub is_requested: bool,
+    /// The node of the copy.
+    pub node: Option<String>,
+    /// Whether the copy is whole, so that a move to its node needs no further space.
+    pub is_copied: bool,
+}
+
+impl Standby {
+    pub(in crate::verbs::drain) fn of(volume: PersistentVolume<'_>) -> Self {
+        let annotations = volume.metadata().annotations();
+        let state = annotations.get(STATE_ANNOTATION);
+        let state: State = state.and_then(|text| json::from_slice(text.as_bytes()).ok()).unwrap_or_default();
+        Self {
+            is_requested: annotations.get(ANNOTATION).and_then(Mode::of).is_some(),
+            node: state.place.map(|place| place.node),
+            is_copied: state.phase != Phase::Pending,
+        }
+    }
+}
 
 /// A claim whose volume is on a drained node.
 #[derive(Clone, Debug, Default)]
@@ -20,10 +44,7 @@ pub(super) struct Claim {
     pub name: String,
     pub volume: String,
     pub node: String,
-    /// The node of its standby copy.
-    pub standby: Option<String>,
-    /// Whether that copy is whole, so that a move to its node needs no further space.
-    pub is_copied: bool,
+    pub standby: Standby,
     /// The nodes outside the `allowedTopologies` of its class.
     pub excluded_nodes: Vec<String>,
 }
@@ -31,14 +52,11 @@ pub(super) struct Claim {
 impl Claim {
     pub(super) fn of(volume: PersistentVolume<'_>, node: &str, classes: &[Value], nodes: &[Value]) -> Self {
         let class = classes.iter().find(|it| Object::of(it).metadata().name() == volume.spec().storage_class_name());
-        let state = volume.metadata().annotations().get(STATE_ANNOTATION);
-        let state: State = state.and_then(|text| json::from_slice(text.as_bytes()).ok()).unwrap_or_default();
         Self {
             name: volume.spec().claim_ref().name().to_owned(),
             volume: volume.metadata().name().to_owned(),
             node: node.to_owned(),
-            standby: state.place.map(|place| place.node),
-            is_copied: state.phase != Phase::Pending,
+            standby: Standby::of(volume),
             excluded_nodes: class.map(|class| excluded_nodes(class, nodes)).unwrap_or_default(),
         }
     }
@@ -56,7 +74,7 @@ fn excluded_nodes(class: &Value, nodes: &[Value]) -> Vec<String> {
 /// Claims that share Pods, directly or through each other. It displays as in `claim shop/data`.
 #[derive(Debug, Default)]
 pub(in crate::verbs::drain::surge) struct Group {
-    pub(super) namespace: String,
+    pub(in crate::verbs::drain::surge) namespace: String,
     pub(super) claims: Vec<Claim>,
     /// The Pods that use them and have not ended.
     pub(super) pods: Vec<Value>,
@@ -79,6 +97,21 @@ impl Group {
     /// Its ready Pods that belong to a StatefulSet.
     pub(super) fn serving_members(&self) -> impl Iterator<Item = Pod<'_>> {
         self.pods().filter(|pod| is_serving(*pod) && stateful_set_of(*pod).is_some())
+    }
+
+    /// The names of its claims.
+    pub(in crate::verbs::drain::surge) fn names(&self) -> impl Iterator<Item = &str> {
+        self.claims.iter().map(|claim| claim.name.as_str())
+    }
+
+    /// Its Pods that nothing recreates. A move refuses to stop them, so a drain evicts them first.
+    pub(in crate::verbs::drain::surge) fn unmanaged_pods(&self) -> impl Iterator<Item = Pod<'_>> {
+        self.pods().filter(|pod| pod.metadata().controller().is_none() && !pod.spec().node_name().is_empty())
+    }
+
+    /// Whether all its claims ask for a standby.
+    pub(super) fn has_standby(&self) -> bool {
+        self.claims.iter().all(|claim| claim.standby.is_requested)
     }
 
     pub(super) fn has(&self, claim: &str) -> bool {

@@ -1,24 +1,28 @@
 //! Chooses a node for each group of claims: the scheduler must place all its Pods there, and its data must fit.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
-use api::NamespacedName;
+use anyhow::{Context as _, bail};
 use client::local_volumes::node_named;
 use json::{Value, json};
 use util::size;
 use views::core::v1::Pod;
+use volume_api::operation::{STATUS, standby_path};
+use volume_api::placement::{replacement, restricted, without_claims};
+use volume_api::standby::Report;
 
 use super::groups::{self, Group};
 use crate::error::Result;
-use crate::verbs::drain::mover::Mover;
+use crate::session::{JSON, Query};
 use crate::verbs::drain::simulation::{Prediction, Simulation};
 use crate::verbs::drain::surge::downtime::{Cause, Loss};
-use crate::verbs::drain::surge::forecast::{Drain, key, replacement};
+use crate::verbs::drain::surge::forecast::{Drain, key};
 use crate::verbs::drain::surge::plan::{is_active, is_serving};
-use crate::verbs::pods::{items, text};
+use crate::verbs::pods::text;
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+/// For a node to report its free space, or to scan a volume.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The planned move of a group.
 #[derive(Debug)]
@@ -32,7 +36,7 @@ impl Relocation {
     /// The Pod as the scheduler would see it after the moves of `plan`.
     pub(in crate::verbs::drain::surge) fn after(plan: &[Self], pod: Value) -> Value {
         match plan.iter().find(|it| it.group.is_used_by(Pod::of(&pod))) {
-            Some(it) => restricted(without_claims(pod, &it.group), "In", &it.node),
+            Some(it) => restricted(without_claims(pod, &|claim| it.group.has(claim)), "In", &it.node),
             None => pod,
         }
     }
@@ -51,40 +55,42 @@ impl Relocation {
         losses
     }
 
+    /// The StatefulSet members of this move, each with the member that has moved last in `earlier`.
+    pub(in crate::verbs::drain::surge) fn turns(&self, earlier: &[Self]) -> Vec<Turn> {
+        let turn = |next: Pod<'_>| {
+            let mut moved = earlier.iter().rev().flat_map(|it| it.group.serving_members());
+            let last = moved.find(|pod| groups::are_siblings(*pod, next))?;
+            Some(Turn { last: last.metadata().name().to_owned(), next: next.metadata().name().to_owned() })
+        };
+        self.group.serving_members().filter_map(turn).collect()
+    }
+
     /// The Pods that return on the new node.
     pub(in crate::verbs::drain::surge) fn returning(&self) -> impl Iterator<Item = Pod<'_>> {
         self.group.pods().filter(|pod| returns(*pod))
     }
 }
 
-/// Fails if no node fits one of the groups. Each takes up room and disk space before the next is placed.
-pub(super) async fn choose(
-    drain: &Drain<'_>,
-    mover: &dyn Mover,
-    nodes: &[Value],
-    groups: Vec<Group>,
-) -> Result<Vec<Relocation>> {
-    if groups.is_empty() {
-        return Ok(Vec::new());
-    }
-    let start = drain.simulator.context("the client has no scheduler; run the command with the full cox binary")?;
-    let mut simulation = start(drain.session.client.clone()).await?;
-    drain.nodes.iter().for_each(|node| simulation.set_cordoned(node, true));
-    let mut chooser = Chooser { simulation, mover, nodes, drained: &drain.nodes, reserved: BTreeMap::new(), placed: 0 };
-    let mut plan = Vec::new();
-    for group in groups {
-        let chosen = chooser.choose(&group).await;
-        let (node, bytes) = chosen.map_err(|error| anyhow!("cannot move {group}: {error:#}"))?;
-        plan.push(Relocation { group, node, bytes });
-    }
-    Ok(plan)
+/// The names of two members of a StatefulSet. `next` may stop only once `last` is ready on its new node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Turn {
+    pub last: String,
+    pub next: String,
 }
 
-struct Chooser<'a> {
+impl Turn {
+    /// Whether the move must wait, given the Pods that have the two names now.
+    pub fn must_wait(last: Option<&Value>, next: Option<&Value>) -> bool {
+        // If the next member has gone meanwhile, as when the set has been scaled down, the last may never return.
+        !last.is_some_and(|pod| is_serving(Pod::of(pod))) && next.is_some()
+    }
+}
+
+/// Places groups in turn. Each takes up room and disk space before the next is placed.
+pub(super) struct Chooser<'a> {
     simulation: Box<dyn Simulation>,
-    mover: &'a dyn Mover,
+    drain: &'a Drain<'a>,
     nodes: &'a [Value],
-    drained: &'a [&'a str],
     /// The bytes that earlier groups take on each node.
     reserved: BTreeMap<String, u64>,
     /// Counts the simulated Pods, which need unique names.
@@ -105,13 +111,20 @@ enum Preemption {
     Refused,
 }
 
-impl Chooser<'_> {
-    /// Returns the node, and the size of the group's volumes.
-    async fn choose(&mut self, group: &Group) -> Result<(String, u64)> {
+impl<'a> Chooser<'a> {
+    pub(super) async fn start(drain: &'a Drain<'a>, nodes: &'a [Value]) -> Result<Self> {
+        let start = drain.simulator.context("the client has no scheduler; run the command with the full cox binary")?;
+        let mut simulation = start(drain.session.client.clone()).await?;
+        drain.nodes.iter().for_each(|node| simulation.set_cordoned(node, true));
+        Ok(Self { simulation, drain, nodes, reserved: BTreeMap::new(), placed: 0 })
+    }
+
+    /// Returns the node, and the size of the group's volumes. After a failure, the group takes up nothing.
+    pub(super) async fn choose(&mut self, group: &Group) -> Result<(String, u64)> {
         let sizes = self.sizes(group).await?;
         let candidates = candidates(group)?;
         group.pods().for_each(|pod| self.simulation.remove(&key(pod)));
-        let mut standby = group.claims.iter().find_map(|claim| claim.standby.clone());
+        let mut standby = group.claims.iter().find_map(|claim| claim.standby.node.clone());
         let mut rejected: BTreeMap<String, String> = BTreeMap::new();
         // Each round but the standby's rejects another node, so the scheduler runs out of nodes in the end.
         loop {
@@ -119,15 +132,14 @@ impl Chooser<'_> {
                 Some(node) => (node, Preemption::Refused),
                 None => (self.propose(group, &candidates[0], &rejected).await?, Preemption::Allowed),
             };
-            let is_copied = |claim: &groups::Claim| claim.is_copied && claim.standby.as_ref() == Some(&node);
+            let is_copied =
+                |claim: &groups::Claim| claim.standby.is_copied && claim.standby.node.as_ref() == Some(&node);
             let needed = total(group.claims.iter().zip(&sizes).filter(|it| !is_copied(it.0)).map(|it| *it.1));
             let obstacle = match self.obstacle(group, &node, needed).await {
                 None => self.place_all(&candidates, &node, preemption).await?,
                 obstacle => obstacle,
             };
             let Some(obstacle) = obstacle else {
-                let names: Vec<String> = group.claims.iter().map(|claim| claim.name.clone()).collect();
-                self.mover.check_controllers(&group.namespace, &names, &node).await?;
                 let reserved = self.reserved.entry(node.clone()).or_default();
                 *reserved = reserved.saturating_add(needed);
                 return Ok((node, total(sizes)));
@@ -145,9 +157,19 @@ impl Chooser<'_> {
             if !node_named(self.nodes, node).is_some_and(|node| node.is_ready()) {
                 bail!("node {node} is not Ready\nhint: start it, or see `cox why pvc/{name} -n {namespace}`");
             }
-            sizes.push(self.mover.size(&NamespacedName::new(namespace, name), node).await?);
+            let measured = self.status(node, Query::new().with("volume", &claim.volume)).await;
+            sizes.push(measured.with_context(|| format!("measure claim {name} on {node}"))?.bytes);
         }
         Ok(sizes)
+    }
+
+    async fn status(&self, node: &str, query: Query) -> Result<Report> {
+        let uri = query.on(&standby_path(node, STATUS));
+        let request = self.drain.session.bytes(http::Method::POST, &uri, JSON, None);
+        let response = tokio::time::timeout(STATUS_TIMEOUT, request).await;
+        let response =
+            response.ok().with_context(|| format!("no response within {} s", STATUS_TIMEOUT.as_secs()))??;
+        json::from_slice(&response).context("read the node's response")
     }
 
     /// The scheduler's choice among the nodes that are not `rejected`. It takes no room.
@@ -179,7 +201,7 @@ impl Chooser<'_> {
         // The scheduler would put a Pod there that tolerates every taint.
         match node_named(self.nodes, node).filter(|node| node.is_ready()) {
             None => return Some("it is not Ready".to_owned()),
-            Some(found) if self.drained.contains(&node) || found.spec().unschedulable() == Some(true) => {
+            Some(found) if self.drain.nodes.contains(&node) || found.spec().unschedulable() == Some(true) => {
                 return Some("it is cordoned".to_owned());
             }
             Some(_) => {}
@@ -187,11 +209,10 @@ impl Chooser<'_> {
         if let Some(claim) = group.claims.iter().find(|claim| claim.excluded_nodes.iter().any(|it| it == node)) {
             return Some(format!("it is outside the allowedTopologies of the class of {}", claim.name));
         }
-        let free =
-            match self.mover.free_space(&NamespacedName::new(&group.namespace, &group.claims[0].name), node).await {
-                Ok(free) => free.saturating_sub(self.reserved.get(node).copied().unwrap_or(0)),
-                Err(error) => return Some(format!("{error:#}")),
-            };
+        let free = match self.status(node, Query::new()).await {
+            Ok(report) => report.free.saturating_sub(self.reserved.get(node).copied().unwrap_or(0)),
+            Err(error) => return Some(format!("its free space is unknown: {error:#}")),
+        };
         let describe =
             || format!("its disk has {} free, and {} are needed", size::display(free), size::display(needed));
         (free < needed).then(describe)
@@ -256,25 +277,6 @@ fn candidates(group: &Group) -> Result<Vec<Candidate>> {
     let blank = json!({"metadata": {"namespace": group.namespace}, "spec": {"containers": [{"name": "main"}]}});
     others.extend((returning.is_empty() && others.is_empty()).then(|| Pod::of(&blank)));
     let all = returning.drain(..).map(|pod| (pod, true)).chain(others.into_iter().map(|pod| (pod, false)));
-    Ok(all.map(|(pod, takes_room)| Candidate { pod: without_claims(replacement(pod), group), takes_room }).collect())
-}
-
-fn without_claims(mut pod: Value, group: &Group) -> Value {
-    if let Some(volumes) = pod.pointer_mut("/spec/volumes").and_then(Value::as_array_mut) {
-        volumes.retain(|volume| !group.has(text(volume, "/persistentVolumeClaim/claimName")));
-    }
-    pod
-}
-
-/// Adds a requirement on the node's name to each term of the Pod's node affinity.
-fn restricted(mut pod: Value, operator: &str, node: &str) -> Value {
-    let required = &mut pod["spec"]["affinity"]["nodeAffinity"][REQUIRED];
-    let mut terms: Vec<Value> = items(required, "/nodeSelectorTerms").cloned().collect();
-    terms.extend(terms.is_empty().then(|| json!({})));
-    for term in &mut terms {
-        let requirement = json!({"key": "metadata.name", "operator": operator, "values": [node]});
-        term["matchFields"] = Value::Array(items(term, "/matchFields").cloned().chain([requirement]).collect());
-    }
-    required["nodeSelectorTerms"] = Value::Array(terms);
-    pod
+    let simulated = |pod| without_claims(replacement(pod), &|claim| group.has(claim));
+    Ok(all.map(|(pod, takes_room)| Candidate { pod: simulated(pod), takes_room }).collect())
 }

@@ -23,7 +23,7 @@ fn pod(name: &str, claims: &[&str]) -> Value {
 }
 
 fn claim(name: &str) -> Claim {
-    Claim { name: name.to_owned(), node: "a".to_owned(), ..Claim::default() }
+    Claim { name: name.to_owned(), volume: name.to_owned(), node: "a".to_owned(), ..Claim::default() }
 }
 
 #[test]
@@ -88,44 +88,76 @@ impl Simulation for Slots {
     }
 }
 
-/// Each node has 10 bytes free, and a claim has a byte for each character of its name.
-struct Disks;
+fn copied(name: &str, node: &str) -> Claim {
+    Claim { standby: Standby { is_requested: true, node: Some(node.to_owned()), is_copied: true }, ..claim(name) }
+}
 
-impl Mover for Disks {
-    fn size<'a>(&'a self, claim: &'a NamespacedName, _: &'a str) -> LocalBoxFuture<'a, Result<u64>> {
-        Box::pin(async { Ok(claim.name.len() as u64) })
-    }
+/// Drains node `a` of the `selected` Pods. Each node has 10 bytes free, and a volume has a byte for each character of
+/// its name. Returns the warnings too.
+async fn plan_in(scope: Scope, survey: Survey, selected: &[Value]) -> (Result<ClaimPlan>, Vec<String>) {
+    let (session, _) = fake_session(|request| {
+        assert!(request.method == "POST" && request.path.ends_with("/proxy/localVolumes/standby/status"));
+        (200, json!({"free": 10, "bytes": request.query.trim_start_matches("volume=").len()}))
+    });
+    let simulator: Simulator = |_| Box::pin(async { Ok(Box::new(Slots::default()) as Box<dyn Simulation>) });
+    let warnings = std::cell::RefCell::new(Vec::new());
+    let drain = Drain {
+        session: &session,
+        simulator: Some(simulator),
+        nodes: &["a"],
+        pods: &Vec::from_iter(selected.iter().map(Pod::of)),
+        claims: &ClaimPlan::default(),
+        surges: true,
+        warn: &|text| warnings.borrow_mut().push(text.to_owned()),
+    };
+    (survey.plan(&drain, scope).await, warnings.take())
+}
 
-    fn free_space<'a>(&'a self, _: &'a NamespacedName, _: &'a str) -> LocalBoxFuture<'a, Result<u64>> {
-        Box::pin(async { Ok(10) })
-    }
-
-    fn check_controllers<'a>(&'a self, _: &'a str, _: &'a [String], _: &'a str) -> LocalBoxFuture<'a, Result<()>> {
-        Box::pin(async { Ok(()) })
-    }
-
-    fn move_claim<'a>(
-        &'a self,
-        _: &'a NamespacedName,
-        _: &'a str,
-        _: LocalBoxFuture<'a, anyhow::Error>,
-    ) -> LocalBoxFuture<'a, Result<()>> {
-        Box::pin(async { bail!("a plan moves nothing") })
-    }
+fn survey(claims: Vec<Claim>, pods: &[Value]) -> Survey {
+    let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+    let nodes = ["a", "b", "c"].map(|name| json!({"metadata": {"name": name}, "status": ready}));
+    Survey { nodes: nodes.into(), groups: groups::of("shop", claims, pods, &[]), ..Survey::default() }
 }
 
 async fn plan(claims: Vec<Claim>, pods: &[Value]) -> Result<Vec<Relocation>> {
-    let (session, _) = fake_session(|_| (404, json!({})));
-    let simulator: Simulator = |_| Box::pin(async { Ok(Box::new(Slots::default()) as Box<dyn Simulation>) });
-    let drain = Drain { session: &session, simulator: Some(simulator), nodes: vec!["a"], pods: &[], relocations: &[] };
-    let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
-    let nodes = ["a", "b", "c"].map(|name| json!({"metadata": {"name": name}, "status": ready}));
-    targets::choose(&drain, &Disks, &nodes, groups::of("shop", claims, pods, &[])).await
+    Ok(plan_in(Scope::All, survey(claims, pods), pods).await.0?.relocations)
+}
+
+fn on_a(name: &str, claims: &[&str]) -> Value {
+    let mut pod = pod(name, claims);
+    pod["spec"]["nodeName"] = "a".into();
+    pod
+}
+
+#[tokio::test]
+async fn without_the_flag_only_groups_with_a_standby_move() {
+    let large = "more-than-ten";
+    let claims = vec![copied("x", "c"), copied("y", "c"), claim("z"), copied("idle", "b"), copied(large, "gone")];
+    let pods = [on_a("one", &["x"]), on_a("mixed", &["y", "z"]), on_a("large", &[large])];
+    for (scope, selected, expected, warned) in [
+        (Scope::Standbys, &pods[..], "claim shop/idle to b, claim shop/x to c", 1),
+        (Scope::StandbysOfPods, &pods[..2], "claim shop/x to c", 0),
+        (Scope::StandbysOfPods, &[], "", 0),
+    ] {
+        let (plan, warnings) = plan_in(scope, survey(claims.clone(), &pods), selected).await;
+        let plan = plan.unwrap();
+        let moves = Vec::from_iter(plan.relocations.iter().map(|it| format!("{} to {}", it.group, it.node)));
+        assert_eq!((moves.join(", ").as_str(), warnings.len()), (expected, warned), "{scope:?}: {warnings:?}");
+        assert_eq!(pods.each_ref().map(|pod| plan.keeping(Pod::of(pod)).is_some()), [false, true, false]);
+    }
+}
+
+#[tokio::test]
+async fn a_template_with_a_node_name_is_refused() {
+    let pods = [on_a("db-0", &["x"])];
+    let mut survey = survey(vec![claim("x")], &pods);
+    survey.owners.add([json!({"metadata": {"uid": "db"}, "spec": {"template": {"spec": {"nodeName": "a"}}}})].iter());
+    let error = plan_in(Scope::All, survey, &pods).await.0.unwrap_err().to_string();
+    assert!(error.starts_with("cannot move claim shop/x: StatefulSet db puts its Pods on node a"), "{error}");
 }
 
 #[tokio::test]
 async fn a_node_needs_room_for_all_pods_and_for_the_data() {
-    let copied = |name: &str, node: &str| Claim { standby: Some(node.to_owned()), is_copied: true, ..claim(name) };
     let shared = || vec![pod("one", &["x"]), pod("two", &["x"])];
     let large = "more-than-ten";
     for (claims, pods, expected) in [
@@ -151,4 +183,5 @@ async fn a_stateful_set_loses_one_member_at_a_time() {
     let plan = plan(vec![claim("x"), claim("y")], &[pod("db-0", &["x"]), pod("db-1", &["y"])]).await.unwrap();
     let losses: Vec<String> = Relocation::losses(&plan).iter().map(ToString::to_string).collect();
     assert_eq!(losses, ["Pod db-0 restarts on b, where its claim moves"]);
+    assert_eq!(plan[1].turns(&plan[..1]), [Turn { last: "db-0".to_owned(), next: "db-1".to_owned() }]);
 }
