@@ -5,6 +5,7 @@
 mod changes;
 mod checks;
 mod create;
+mod databases;
 mod import;
 mod reboot;
 mod removal;

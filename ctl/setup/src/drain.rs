@@ -18,6 +18,7 @@ use crate::ssh::{Output, TIMEOUT};
 /// Set in the same write as the cordon, so that a later run can tell it from an administrator's.
 const CORDONED: &str = "coxswain/cordoned-by-cluster";
 const WITH_VOLUMES: &str = "--with-volumes";
+const ALLOW_DOWNTIME: &str = "--allow-downtime";
 
 /// The losses that a drain may cause.
 #[derive(Args, Clone, Copy, Debug, Default)]
@@ -29,7 +30,7 @@ pub struct Options {
     /// Also evict Pods with emptyDir volumes; their data is lost
     #[arg(long)]
     pub delete_emptydir_data: bool,
-    /// Whether the node's local-path claims move too, if the server [can do that](moves_volumes).
+    /// Whether the claims without a standby move too, if the server [can do that](moves_volumes).
     #[arg(skip)]
     pub with_volumes: bool,
 }
@@ -38,9 +39,12 @@ impl Options {
     /// The command line for the server's own `cox`, which may be older than this one.
     fn command(self, server: &Host, nodes: &[&str], flag: &str) -> Result<String> {
         let mut words = [&["drain"], nodes, &["--ignore-daemonsets", flag]].concat();
-        if has_flag(server, "--surge")? {
+        let help = help(server)?;
+        if help.contains("--surge") {
             words.push("--surge");
-            words.extend((self.with_volumes && moves_volumes(server)?).then_some(WITH_VOLUMES));
+            words.extend((self.with_volumes && help.contains(WITH_VOLUMES)).then_some(WITH_VOLUMES));
+            // An app that cannot leave waits for its node, or for a new one. `check` has warned of it.
+            words.extend(help.contains(ALLOW_DOWNTIME).then_some(ALLOW_DOWNTIME));
         } else {
             warn(&format!(
                 "node {}: cox on {server} is too old to start replacements first, so apps without another ready \
@@ -56,11 +60,11 @@ impl Options {
 
 /// Whether the server's `cox` is new enough to move claims in a drain.
 pub fn moves_volumes(server: &Host) -> Result<bool> {
-    has_flag(server, WITH_VOLUMES)
+    Ok(help(server)?.contains(WITH_VOLUMES))
 }
 
-fn has_flag(server: &Host, flag: &str) -> Result<bool> {
-    Ok(server.cox(&["drain", "--help"])?.contains(flag))
+fn help(server: &Host) -> Result<String> {
+    server.cox(&["drain", "--help"])
 }
 
 /// Warns of the apps that a drain would take down, and fails if a node has Pods that `options` do not allow to evict,

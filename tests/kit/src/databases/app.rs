@@ -68,6 +68,30 @@ while pace; do echo 'update commits set count = count + 1 returning count;'; don
 wait $server
 "#;
 
+/// Without grant tables it needs no installation step. InnoDB writes with `O_DIRECT`.
+const MARIADB: &str = r#"
+sql() { mariadb --no-defaults --socket=/tmp/socket --skip-column-names --unbuffered "$@"; }
+mkdir -p /data/db
+/usr/sbin/mariadbd --no-defaults --datadir=/data/db --socket=/tmp/socket --pid-file=/tmp/pid --skip-networking \
+  --skip-grant-tables --innodb-buffer-pool-size=32M --innodb-log-file-size=8M --innodb-use-native-aio=0 & server=$!
+trap 'kill $server; wait $server; stop' TERM
+until sql -e 'do 0' 2>/dev/null; do kill -0 $server || damaged MariaDB does not start; usleep 100000; done
+ACCOUNTS=$((MIB * 1024))
+if [ ! -e $LOG.created ]; then
+  sql -e "create or replace database app; use app; create table transfers (count int) select 0 as count;
+    create table accounts (id int primary key, balance int, filler blob)
+      select seq as id, 100 as balance, random_bytes(1000) as filler from seq_1_to_$ACCOUNTS" && touch $LOG.created
+elif $IS_CHECKED; then
+  result=$(sql -e 'check table accounts; select sum(balance) from accounts' app 2>&1)
+  [ "$(echo $result)" = "app.accounts check status OK ${ACCOUNTS}00" ] || damaged $result
+fi
+@TRANSFERS | while read -r line; do
+  echo "$line"
+  case $line in *commit\;) echo 'select count from transfers;'; pace ;; esac
+done | sql app | log_commits &
+wait $server
+"#;
+
 /// What an [`App`] runs. Each commits up to 50 times a second, and numbers its commits from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
@@ -77,6 +101,8 @@ pub enum Engine {
     Sqlite,
     /// With its WAL on a second claim, and with pgbench beside the numbered commits.
     Postgres,
+    /// With InnoDB on one claim, and the transactions of [`Self::Sqlite`].
+    MariaDb,
 }
 
 /// Its Pod is `NAME-0`. It has the claim `NAME` at `/data`, and perhaps `NAME-wal` at `/data-wal`.
@@ -107,7 +133,7 @@ impl App {
     }
 
     fn suffixes(&self) -> &'static [&'static str] {
-        if self.engine == Engine::Sqlite { &[""] } else { &["", "-wal"] }
+        if matches!(self.engine, Engine::Sqlite | Engine::MariaDb) { &[""] } else { &["", "-wal"] }
     }
 
     fn script(&self) -> String {
@@ -118,6 +144,7 @@ impl App {
                 .replace("@CHECK", SQLITE_CHECK)
                 .replace("@TRANSFERS", SQLITE_TRANSFERS),
             Engine::Postgres => POSTGRES.replace("@INIT", POSTGRES_INIT).replace("@CHECK", POSTGRES_CHECK),
+            Engine::MariaDb => MARIADB.replace("@TRANSFERS", SQLITE_TRANSFERS),
         };
         let (name, mib, scale) = (self.name, self.mib, self.mib.div_ceil(PGBENCH_MIB));
         let script =

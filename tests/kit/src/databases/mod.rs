@@ -5,6 +5,8 @@
 mod app;
 mod log;
 
+use std::path::PathBuf;
+
 use anyhow::Result;
 
 pub use self::app::{App, Engine, IMAGE};
@@ -39,9 +41,11 @@ pub const POSTGRES_CHECK: &str = "select 'sound ' || count(*) as result from pgb
 pub fn image(engines: &[Engine]) -> Result<Image> {
     let image = if engines.contains(&Engine::Postgres) { debian::postgres()? } else { images::shell()? };
     let image = image.tag(&format!("docker.io/library/{IMAGE}"));
-    if engines.contains(&Engine::Sqlite) {
-        debian::with_programs(image, &["/usr/bin/sqlite3".into()])
-    } else {
-        Ok(image)
-    }
+    let programs = engines.iter().flat_map(|engine| match engine {
+        Engine::Sqlite => &["/usr/bin/sqlite3"][..],
+        Engine::MariaDb => &["/usr/sbin/mariadbd", "/usr/bin/mariadb"],
+        Engine::Counter | Engine::Postgres => &[],
+    });
+    let programs: Vec<PathBuf> = programs.map(PathBuf::from).collect();
+    if programs.is_empty() { Ok(image) } else { debian::with_programs(image, &programs) }
 }
