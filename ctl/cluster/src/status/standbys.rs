@@ -23,7 +23,7 @@ pub fn report(report: &mut Report, world: &World) -> Result<()> {
 }
 
 fn lines(mut copies: Vec<(String, StandbyCopy)>) -> Vec<String> {
-    copies.sort_by_key(|(_, copy)| (copy.is_usable(), Reverse(copy.age_seconds)));
+    copies.sort_by_key(|(_, copy)| (copy.is_usable(), Reverse(copy.loss())));
     let mut lines: Vec<String> = copies.iter().take(MAX_LINES).map(|(name, copy)| line(name, copy)).collect();
     if copies.len() > MAX_LINES {
         lines.push(format!("and {} more; `cox volume list -A` shows all", copies.len() - MAX_LINES));
@@ -33,7 +33,11 @@ fn lines(mut copies: Vec<(String, StandbyCopy)>) -> Vec<String> {
 
 fn line(name: &str, copy: &StandbyCopy) -> String {
     let node = copy.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
-    let age = copy.age().map(|age| format!(", {} old", api::printer::duration(age))).unwrap_or_default();
+    let age = match (copy.loss().map(api::printer::duration), copy.loss_seconds) {
+        (Some(loss), Some(_)) => format!(", a failover loses at most {loss}"),
+        (Some(age), None) => format!(", {age} old"),
+        (None, _) => String::new(),
+    };
     let automatic = if copy.automatic { ", automatic failover" } else { "" };
     format!("{name} {}{node}{age}{automatic}", copy.phase_name())
 }
@@ -54,5 +58,12 @@ mod tests {
         let lines = lines((1..=6).map(current).chain([("a/new".to_owned(), StandbyCopy::default())]).collect());
         assert_eq!(lines[..2], ["a/new Pending", "a/6 Current on m2, 6s old"]);
         assert_eq!(lines[MAX_LINES..], ["and 2 more; `cox volume list -A` shows all"]);
+    }
+
+    #[test]
+    fn a_lost_volume_shows_its_loss_and_not_the_growing_age() {
+        let (age_seconds, loss_seconds) = (Some(900), Some(7));
+        let copy = StandbyCopy { phase: Phase::Behind, age_seconds, loss_seconds, ..Default::default() };
+        assert_eq!(line("a/data", &copy), "a/data Behind, a failover loses at most 7s");
     }
 }

@@ -21,10 +21,10 @@ pub(crate) fn home<'a>(engine: &Engine<'_>, claim: &'a Object) -> Option<&'a str
     claim.annotation("volume.kubernetes.io/selected-node")
 }
 
-/// Whether `cox volume move` can read the volume. That needs its node, unless the nodes are not known.
+/// Whether `cox volume move` can read the volume. That needs its disk, and its node unless the nodes are not known.
 pub(super) fn can_move(engine: &Engine<'_>, claim: &Object) -> bool {
     let node = home(engine, claim).and_then(|name| engine.world.find("Node", "", name));
-    node.is_none_or(|node| node.as_node().is_ready())
+    node.is_none_or(|node| node.as_node().is_ready()) && standby::disk_failure(engine, claim).is_none()
 }
 
 pub(crate) fn claims_of<'w>(engine: &Engine<'w>, pod: &Object) -> Vec<&'w Object> {
@@ -33,10 +33,16 @@ pub(crate) fn claims_of<'w>(engine: &Engine<'w>, pod: &Object) -> Vec<&'w Object
 }
 
 fn with_recovery(engine: &Engine<'_>, claim: &Object, condition: &str, cause: Cause) -> Cause {
-    let restore = engine.command(claim.namespace(), format!("volume restore {} BACKUP", claim.name()));
+    // The app may still run on a node that does not respond, so the restore needs a confirmation.
+    let node = home(engine, claim).and_then(|name| engine.world.find("Node", "", name));
+    let (off, yes) = match node.is_some_and(|node| !node.as_node().is_ready()) {
+        true => (" and its machine is off", " --yes"),
+        false => ("", ""),
+    };
+    let restore = engine.command(claim.namespace(), format!("volume restore {} BACKUP{yes}", claim.name()));
     let abandon = engine.command(claim.namespace(), format!("volume abandon {} --yes", claim.name()));
     cause
-        .suggest(format!("if {condition}, bring the volume back from a backup: {restore}"))
+        .suggest(format!("if {condition}{off}, bring the volume back from a backup: {restore}"))
         .suggest(format!("or start again without its data: {abandon}"))
 }
 
@@ -54,7 +60,7 @@ pub(super) fn of_mount<'w>(engine: &Engine<'w>, pod: &'w Object, message: &str) 
         Some(step) => cause.suggest(step),
         None => with_recovery(engine, claim, "it is lost", cause),
     };
-    Some(cause.suggest(format!("if another node has it: {adopt}")))
+    Some(if can_move(engine, claim) { cause.suggest(format!("if another node has it: {adopt}")) } else { cause })
 }
 
 /// Offers to move a volume that keeps a Pod on one of these cordoned nodes.
@@ -86,21 +92,24 @@ pub(super) fn of_claim<'w>(engine: &Engine<'w>, claim: &'w Object) -> Option<Cau
         return None;
     }
     let health = if pods.is_empty() { Health::Notice } else { Health::Broken };
-    let lost = |state: &str| {
+    let lost = |state: &str, subject: &str| {
         let text = format!("the data of {title} is on node {home}, {state}");
         let mut cause = Cause::broken(claim, Reason::VolumeLost, text);
         if standby::offer_failover(engine, claim, home, &mut cause) {
             return cause.at_most(health);
         }
-        with_recovery(engine, claim, &format!("{home} is gone for good"), cause).at_most(health)
+        with_recovery(engine, claim, &format!("{subject} is gone for good"), cause).at_most(health)
     };
     if engine.world.lacks("Node", "", home) {
-        return Some(lost("which was deleted").only_if(engine.has_lasted(claim.created(), SETTLE)));
+        return Some(lost("which was deleted", home).only_if(engine.has_lasted(claim.created(), SETTLE)));
     }
     // A node that restarts is no reason to think of a restore.
     let down = engine.world.find("Node", "", home).and_then(|it| node::not_ready(engine, it));
     if down.is_some_and(|down| down.health.is_problem()) {
-        return Some(lost("which is down"));
+        return Some(lost("which is down", home));
+    }
+    if let Some(failure) = standby::disk_failure(engine, claim) {
+        return Some(lost("which has lost its disk or directory", "that data").detail(failure));
     }
     claim.annotation(api::local_path::TRANSFER)?;
     if standby::is_failing_over(claim) {
@@ -111,6 +120,6 @@ pub(super) fn of_claim<'w>(engine: &Engine<'w>, claim: &'w Object) -> Option<Cau
         .any(|pod| pod.as_pod().spec().node_name().is_empty() && engine.has_lasted(pod.created(), VERY_SLOW));
     let undo = engine.command(claim.namespace(), format!("volume move {name} {home}"));
     let cause = Cause::broken(claim, Reason::InProgress, format!("{title} is being moved or restored"))
-        .suggest(format!("if `cox volume` was interrupted, run it again, or undo it: {undo}"));
+        .suggest(format!("the cluster continues that by itself; to undo it: {undo}"));
     Some(cause.only_if(is_long))
 }

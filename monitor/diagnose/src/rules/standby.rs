@@ -5,6 +5,7 @@
 
 use views::ConditionType;
 use volume_api::standby::{ANNOTATION, Former, INTERVAL_ANNOTATION, Mode, Phase, Standby};
+use volume_api::transfer::SHUTDOWN_ANNOTATION;
 
 use super::container::Container;
 use super::stranded::DECLARED_DOWN;
@@ -52,12 +53,17 @@ fn copy(engine: &Engine<'_>, claim: &Object) -> Option<StandbyCopy> {
     StandbyCopy::of(report(engine, claim)?)
 }
 
+/// How the claim's node has lost its disk or directory, if it has.
+pub(super) fn disk_failure(engine: &Engine<'_>, claim: &Object) -> Option<String> {
+    copy(engine, claim).filter(|copy| copy.disk_failed.is_some()).map(|copy| copy.problem.unwrap_or_default())
+}
+
 /// ` on node m2`, or nothing.
 fn place(copy: &StandbyCopy) -> String {
     copy.node.as_ref().map(|node| format!(" on node {node}")).unwrap_or_default()
 }
 
-/// Whether the claim's own state says that its node is down or gone. That state then describes the standby.
+/// Whether the claim's own state says that its node or disk is lost. That state then describes the standby.
 fn is_lost<'w>(engine: &Engine<'w>, claim: &'w Object) -> bool {
     engine.diagnose(claim).is_some_and(|state| state.reason == Reason::VolumeLost)
 }
@@ -90,7 +96,7 @@ fn failover(engine: &Engine<'_>, claim: &Object) -> String {
 }
 
 fn behind(engine: &Engine<'_>, claim: &Object, copy: &StandbyCopy) -> Cause {
-    let text = format!("the standby copy of {}{} is {}", engine.title(&claim.key), place(copy), copy.describe_age());
+    let text = format!("the standby copy of {}{} {}", engine.title(&claim.key), place(copy), copy.describe_loss());
     let (node, problem) = (copy.node.as_deref().unwrap_or("NODE"), copy.problem.as_deref().unwrap_or_default());
     if !copy.reachable {
         return degraded(claim, Reason::StandbyBehind, format!("{text}, and that node does not respond"))
@@ -136,7 +142,7 @@ fn blocked(engine: &Engine<'_>, claim: &Object, standby: &Standby, obstacle: &st
 }
 
 fn left_behind(engine: &Engine<'_>, claim: &Object, former: &Former) -> Cause {
-    let Former { node, copied, ended, path } = former;
+    let Former { node, copied, ended, path, .. } = former;
     let (title, since) = (engine.title(&claim.key), api::time::rfc3339(*copied));
     let text = format!("{title} has failed over to its copy of {since}, and left newer data on node {node}");
     let cause = degraded(claim, Reason::FormerDataKept, text).aside(format!("{} ago", engine.since(*ended)));
@@ -151,7 +157,7 @@ fn left_behind(engine: &Engine<'_>, claim: &Object, former: &Former) -> Cause {
         .suggest(format!("copy what you need from {path} on {node}, and then delete that directory"))
 }
 
-/// Adds the standby to the cause of a claim whose node `home` is down or gone. Returns whether the failover is
+/// Adds the standby to the cause of a claim whose node `home` or disk is lost. Returns whether the failover is
 /// possible now, so that no other recovery need be offered.
 pub(super) fn offer_failover(engine: &Engine<'_>, claim: &Object, home: &str, cause: &mut Cause) -> bool {
     let Some(copy) = copy(engine, claim) else { return false };
@@ -159,30 +165,37 @@ pub(super) fn offer_failover(engine: &Engine<'_>, claim: &Object, home: &str, ca
         cause.details.push("it has no whole standby copy".to_owned());
         return false;
     }
-    let (what, age) = (format!("its standby copy{}", place(&copy)), copy.describe_age());
+    let what = format!("its standby copy{} {}", place(&copy), copy.describe_loss());
     if !copy.is_usable() {
-        cause.details.push(format!("{what} is {age}, and that node does not respond either"));
+        cause.details.push(format!("{what}, and that node does not respond either"));
         cause
             .next
             .push(format!("if the standby's node returns first, switch to its copy: {}", failover(engine, claim)));
         return false;
     }
-    cause.details.push(format!("{what} is {age}; what was written since stays on {home}"));
+    let (what, is_due, condition) = match copy.disk_failed {
+        Some(since) => (what, !engine.has_lasted(since, SLOW), "unless that disk returns soon".to_owned()),
+        None => {
+            let what = format!("{what}; what was written since stays on {home}");
+            (what, was_just_declared_down(engine, home), format!("unless {home} returns soon"))
+        }
+    };
+    cause.details.push(what);
     cause.details.extend(copy.obstacle.clone());
     if is_failing_over(claim) {
         cause.details.push("a failover is under way".to_owned());
-    } else if copy.automatic && was_just_declared_down(engine, home) {
+    } else if copy.automatic && is_due && (copy.disk_failed.is_some() || !has_left_in_order(engine, home)) {
         cause.details.push("an automatic failover is under way".to_owned());
     } else {
-        cause.next.extend(failover_step(engine, claim, &format!("unless {home} returns soon")));
+        cause.next.extend(failover_step(engine, claim, &condition));
     }
     true
 }
 
 /// The advice to fail over under a condition, if there is a copy for that.
 pub(super) fn failover_step(engine: &Engine<'_>, claim: &Object, condition: &str) -> Option<String> {
-    let age = copy(engine, claim).filter(StandbyCopy::is_usable)?.describe_age();
-    Some(format!("{condition}, switch to the standby copy, which is {age}: {}", failover(engine, claim)))
+    let loss = copy(engine, claim).filter(StandbyCopy::is_usable)?.describe_loss();
+    Some(format!("{condition}, switch to the standby copy, which {loss}: {}", failover(engine, claim)))
 }
 
 /// A claim is annotated only while its volume is held, and so not during the first copy of a move.
@@ -195,6 +208,13 @@ fn was_just_declared_down(engine: &Engine<'_>, node: &str) -> bool {
     let ready = engine.world.find("Node", "", node).and_then(|node| node.conditions().find(ConditionType::Ready));
     let since = ready.filter(|it| it.reason() == DECLARED_DOWN).and_then(|it| it.last_transition_time().seconds());
     since.is_some_and(|since| !engine.has_lasted(since, SLOW))
+}
+
+/// The cluster waits for a node that was drained or shut down, because planned work must lose no write.
+fn has_left_in_order(engine: &Engine<'_>, node: &str) -> bool {
+    engine.world.find("Node", "", node).is_some_and(|node| {
+        node.as_node().spec().unschedulable() == Some(true) || node.annotation(SHUTDOWN_ANNOTATION).is_some()
+    })
 }
 
 /// A container that its node does not start, because the app may be running on the standby's node.

@@ -42,6 +42,7 @@ fn standby(change: impl FnOnce(&mut Standby)) -> Standby {
         is_automatic: false,
         interval_seconds: 30,
         age_seconds: Some(12),
+        loss_seconds: None,
         is_reachable: true,
         state: State { place, phase: Phase::Current, ..State::default() },
     };
@@ -68,8 +69,7 @@ fn report(objects: Vec<Value>, change: impl FnOnce(&mut Standby)) -> String {
 fn the_reported_age_decides_the_phase_and_whether_a_failover_is_automatic() {
     for (age_seconds, is_reachable, recorded, phase, automatic) in [
         (Some(60), true, Phase::Behind, Phase::Current, true),
-        (Some(61), true, Phase::Current, Phase::Behind, true),
-        (Some(631), true, Phase::Behind, Phase::Behind, false),
+        (Some(61), true, Phase::Current, Phase::Behind, false),
         (Some(5), false, Phase::Current, Phase::Behind, false),
         (None, false, Phase::Current, Phase::Behind, false),
         (None, true, Phase::Current, Phase::Pending, false),
@@ -116,7 +116,8 @@ fn it_fails_no_rollout_but_shows_when_the_workload_is_named() {
 #[test]
 fn the_former_data_is_reported_also_without_a_standby() {
     let former = |path: &str| {
-        let former = Former { node: "m3".into(), copied: NOW - 660, ended: NOW - 600, path: path.into() };
+        let (node, path) = ("m3".into(), path.into());
+        let former = Former { node, copied: NOW - 660, ended: NOW - 600, path, ..Former::default() };
         report(healthy(), |it| (it.age_seconds, it.state) = (None, State { former: vec![former], ..State::default() }))
     };
     assert_has(&former(""), &format!("its copy of {}, and left newer data on node m3", ago(660)));
@@ -146,11 +147,49 @@ fn a_failover_replaces_the_restore_only_if_it_can_work() {
     assert!(started.contains("a failover is under way") && !started.contains("cox volume"), "{started}");
 
     let without = report(down("NodeUnreachable", 10), |it| it.age_seconds = None);
-    assert_has(&without, "volume restore data BACKUP");
+    assert_has(
+        &without,
+        "its machine is off, bring the volume back from a backup: cox volume restore data BACKUP --yes",
+    );
     assert!(!without.contains("volume failover"), "{without}");
     let silent = report(down("NodeUnreachable", 10), |it| it.is_reachable = false);
     assert_has(&silent, "does not respond either");
     assert_has(&silent, "volume restore data BACKUP");
+}
+
+#[test]
+fn the_loss_stops_growing_with_the_node_and_decides_whether_a_failover_is_automatic() {
+    let lost = |node: Value, loss| {
+        report(app(node, running(600, false)), |it| {
+            arm(it);
+            (it.age_seconds, it.loss_seconds) = (Some(900), Some(loss));
+        })
+    };
+    let down = || node("Unknown", "NodeUnreachable", 10);
+    assert_has(&lost(down(), 60), "an automatic failover is under way");
+    assert_has(&lost(down(), 61), "which lacks at most the last 61 s of writes: cox volume failover data");
+    let shut_down = json!({"metadata": {"annotations": {volume_api::transfer::SHUTDOWN_ANNOTATION: "true"}}});
+    for planned in [json!({"spec": {"unschedulable": true}}), shut_down] {
+        let text = lost(with(down(), planned), 5);
+        assert!(text.contains("cox volume failover data") && !text.contains("15 min"), "{text}");
+    }
+}
+
+#[test]
+fn a_failed_disk_needs_a_failover_although_its_node_is_ready() {
+    let failed = |since: i64| {
+        report(healthy(), |it| {
+            arm(it);
+            (it.loss_seconds, it.state.disk_failed) = (Some(7), Some(NOW - since));
+            it.state.problem = Some("Input/output error".into());
+        })
+    };
+    let text = failed(600);
+    for part in ["m1, which has lost its disk", "Input/output error", "7 s of writes: cox volume failover data"] {
+        assert_has(&text, part);
+    }
+    assert!(!text.contains("volume move") && !text.contains("stays on m1"), "{text}");
+    assert_has(&failed(5), "an automatic failover is under way");
 }
 
 #[test]
