@@ -47,7 +47,13 @@ export interface Responses {
   // src/apps.rs
   apps: { apps: App[]; isForbidden: boolean };
   // src/drain.rs
-  drain: { pods: DrainedPod[] };
+  drain: { pods: DrainedPod[]; moves: ClaimMove[]; serving: Key[]; warnings: string[] };
+  // src/transfers.rs. `strays` are the other claims of its Pods that are not on the new node.
+  transfer:
+    | { state: 'requested' }
+    | { state: 'running'; note: string; received: number; total: number }
+    | { state: 'done'; warnings: string[]; strays: string[] }
+    | { state: 'failed'; error: string };
   // src/events.rs
   events: { total: number; events: ClusterEvent[] };
   // src/resources.rs
@@ -70,6 +76,10 @@ export interface PostResponses {
   undo: { before: string; after: string; notes: string[]; to: string; change: Change | null; digest: string };
   // src/drain.rs
   drain: { pods: DrainedPod[] };
+  outages: { down: string[] };
+  // src/transfers.rs. It is empty if the claim is on that node already.
+  transfer: { volume?: string; id?: string; waiting?: string };
+  'cancel-transfer': unknown;
   // src/edit.rs
   edit: { before: string; after: string; merged: string; conflicts: string[]; ignored: string[] };
 }
@@ -175,6 +185,9 @@ export interface Claim {
     node: string | null;
     phase: 'Current' | 'Behind' | 'Pending';
     ageSeconds: number | null;
+    /** The most that a failover loses. It is set once the claim's node or disk is lost, and does not grow. */
+    lossSeconds: number | null;
+    diskFailed: number | null;
     intervalSeconds: number;
     reachable: boolean;
     automatic: boolean;
@@ -221,11 +234,23 @@ export interface Mark {
 }
 
 export interface DrainedPod {
+  /** Empty in the entry of a claim or workload that has no Pod on the node. */
   uid: string;
   /** With its namespace. */
   name: string;
-  state: 'evict' | 'stay' | 'refuse' | 'wait' | 'terminating';
+  state: 'evict' | 'move' | 'down' | 'affected' | 'stay' | 'refuse' | 'wait' | 'terminating';
   reason: string;
+}
+
+/** Claims that a drain moves together. */
+export interface ClaimMove {
+  namespace: string;
+  claims: string[];
+  node: string;
+  /** The UIDs of the Pods that must be evicted first. */
+  unmanaged: string[];
+  /** The StatefulSet members that it waits for. */
+  turns: { last: string; next: string }[];
 }
 
 /** What the user may not do to an object. */

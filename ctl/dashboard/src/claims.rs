@@ -70,7 +70,7 @@ fn encode(dashboard: &Dashboard, namespace: Option<&str>, claims: &[Value], fact
 /// What a bound claim would lose with its node: the writes since its `standby` or its `backup`, or `everything`. It is
 /// `external` if the volume is not ours, and `unknown` if a copy may exist that the user cannot see.
 fn loss(facts: &Facts, now: i64) -> &'static str {
-    let standby = facts.standby.as_ref().filter(|copy| copy.is_usable()).and_then(|copy| copy.age());
+    let standby = facts.standby.as_ref().filter(|copy| copy.is_usable()).and_then(|copy| copy.loss());
     match (standby, facts.last_backup, facts.is_local) {
         (Some(age), backup, _) if backup.is_none_or(|time| age <= now - time) => "standby",
         (_, Some(_), _) => "backup",
@@ -104,6 +104,8 @@ mod tests {
             let facts = Facts { is_local, standby, last_backup, ..Facts::default() };
             assert_eq!(loss(&facts, 1000), expected, "{facts:?}");
         }
+        let since_lost = copy(Phase::Behind, true).map(|copy| StandbyCopy { loss_seconds: Some(5), ..copy });
+        assert_eq!(loss(&Facts { standby: since_lost, last_backup: Some(990), ..Facts::default() }, 1000), "standby");
         let unread = Facts { is_local: Some(true), standby_error: Some("timeout".into()), ..Facts::default() };
         assert_eq!(loss(&unread, 1000), "unknown");
     }

@@ -29,6 +29,7 @@ mod servers;
 mod sessions;
 mod terminal;
 mod traffic;
+mod transfers;
 mod undo;
 pub mod untrusted;
 mod usage;
@@ -44,6 +45,7 @@ use server::listener::Connections;
 use tokio::net::{TcpListener, TcpStream};
 
 const MAX_CONNECTIONS: usize = 256;
+const MAX_PREDICTIONS: usize = 2;
 /// Closes idle connections, so that they do not use up the limit.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -66,6 +68,8 @@ struct Dashboard {
     live: live::Live,
     feed: tokio::sync::Mutex<feed::Feed>,
     usage: parking_lot::Mutex<usage::Usage>,
+    /// Limits the predictions of drains. Each has a thread, and a copy of the cluster's Pods.
+    predictions: Arc<tokio::sync::Semaphore>,
 }
 
 impl Dashboard {
@@ -86,6 +90,7 @@ pub async fn serve(listener: TcpListener, config: Config) {
         live: live::Live::default(),
         feed: tokio::sync::Mutex::default(),
         usage: parking_lot::Mutex::default(),
+        predictions: Arc::new(tokio::sync::Semaphore::new(MAX_PREDICTIONS)),
     });
     if let Err(error) = routes::show_token(&dashboard) {
         tracing::error!(error.message, "failed to create a token");

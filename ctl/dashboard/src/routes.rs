@@ -15,7 +15,7 @@ use crate::error::{Error, Json, Result};
 use crate::{
     Dashboard, actions, alerts, assets, charts, diagnosis, drain, edit, events, feed, guard, log_history, marks, now,
 };
-use crate::{app_page, apps, claims, resources, rights, servers, terminal, undo, usage};
+use crate::{app_page, apps, claims, resources, rights, servers, terminal, transfers, undo, usage};
 
 /// Without a session, only a token is sent in a body.
 const MAX_BODY: usize = 1024;
@@ -54,6 +54,12 @@ pub fn router(dashboard: Arc<Dashboard>) -> Router {
         .route("/api/action", post(actions::run))
         .route("/api/edit", post(edit::run).layer(DefaultBodyLimit::max(MAX_EDIT)))
         .route("/api/drain", get(drain::plan).post(drain::evict).layer(DefaultBodyLimit::max(MAX_DRAIN)))
+        .route("/api/outages", post(drain::outages).layer(DefaultBodyLimit::max(MAX_DRAIN)))
+        .route(
+            "/api/transfer",
+            get(transfers::progress).post(transfers::request).layer(DefaultBodyLimit::max(MAX_DRAIN)),
+        )
+        .route("/api/cancel-transfer", post(transfers::cancel))
         .route("/api/terminal", get(terminal::open))
         // The layer covers only the routes above it.
         .route_layer(middleware::from_fn_with_state(dashboard.clone(), require_session))

@@ -210,10 +210,22 @@ fn drains_the_node(cluster: &Cluster, browser: &mut Browser, origin: &str) {
     confirm(browser, "no controller would recreate it", "Drain");
     browser.wait_for_text(&["Nothing was changed"]);
     assert_eq!(field(cluster, "node/node-1", "{.spec.unschedulable}"), "");
-    browser.evaluate("document.querySelectorAll('dialog input').forEach((it) => it.click())").unwrap();
+    let tick = |browser: &mut Browser, label: &str| {
+        let labels = format!(
+            "[...document.querySelectorAll('dialog label')].filter((it) => it.textContent.includes('{label}'))"
+        );
+        browser.evaluate(&format!("{labels}.forEach((it) => it.click())")).unwrap();
+    };
+    tick(browser, "Also evict");
+    browser.click("Drain");
+    browser.wait_for_text(&["An app would stay down", "Deployment default/shop will be down", "Nothing was changed"]);
+    assert_eq!(field(cluster, "node/node-1", "{.spec.unschedulable}"), "");
+    tick(browser, "even if an app stays down");
     browser.click("Drain");
     browser.wait_for_text(&["Waiting: ", "disruption budget"]);
     cluster.kubectl(&["delete", "pdb/shop"]).unwrap();
+    browser.wait_for_text(&["Drained node-1, with warnings", "Deployment default/shop is down"]);
+    browser.click("Close");
     browser.wait_until("!document.querySelector('dialog')");
     assert_eq!(cluster.kubectl(&["get", "pods", "--field-selector=spec.nodeName=node-1", "-o", "name"]).unwrap(), "");
     browser.click("Uncordon");

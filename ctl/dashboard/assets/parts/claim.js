@@ -1,12 +1,13 @@
-// What is known of a claim in words, and the card on its page. What could not be read is never shown as safe.
+// What is known of a claim in words, and the cards that show it. What could not be read is never shown as safe.
 
 import { h, update } from '../lib/dom.js';
 import { age, dayTime, memory, span } from '../lib/format.js';
 import { poll } from '../lib/poll.js';
 import { objectLink } from '../lib/router.js';
 import { keyOf } from '../lib/store.js';
+import { failoverButton } from './failover.js';
 import { healthIcon } from './health.js';
-import { card, failure, loading, meter, warnings } from './states.js';
+import { card, empty, failure, loading, meter, warnings } from './states.js';
 
 /** @import {Child, Claim, Health} from '../../types.js' */
 /** @import {Subject} from '../views/object.js' */
@@ -16,7 +17,7 @@ import { card, failure, loading, meter, warnings } from './states.js';
 export function lossOf({ loss, standby, lastBackup, isLocal }) {
   switch (loss) {
     case 'standby': return {
-      text: `Last ${span(standby?.ageSeconds ?? 0)} of writes`,
+      text: `Last ${span(standby?.lossSeconds ?? standby?.ageSeconds ?? 0)} of writes`,
       note: standby?.obstacle ? 'failover needs your help' : `${standby?.automatic ? 'automatic' : 'manual'} failover`,
       health: standby?.phase === 'Current' && !standby.obstacle ? 'healthy' : 'degraded',
     };
@@ -74,7 +75,7 @@ function entries(claim) {
     ['Standby', [inline(standbyOf(claim)), remarks.map((remark) => h('div.muted', {}, remark))]],
     ['Last backup', lastBackup ? [`${age(lastBackup)} ago `, h('span.muted', {}, `(${dayTime(lastBackup)})`)]
       : unread || unknown(isLocal ? 'none is recorded' : 'cox backup copies only local-path volumes')],
-    ['Lost with its node', inline(lossOf(claim))],
+    ['Lost with its node', [inline(lossOf(claim)), standby?.lossSeconds != null && failoverButton(claim)]],
   ];
   return h('dl.facts.claim', {}, facts.map(([name, value]) => [h('dt', {}, name), h('dd', {}, value)]));
 }
@@ -111,4 +112,41 @@ export function claimCard(subject, signal) {
     update(body, warnings(error ? [`Not current: ${error.message}`] : []), claims.map(entries));
   });
   return card('Volume', null, body);
+}
+
+/** @param {Claim} claim */
+function strandedClaim(claim) {
+  const key = keyOf(claim.id);
+  return h('dl.facts.stranded', {},
+    h('dt', {}, 'Claim'), h('dd', {}, h('a.link', { href: objectLink(key) }, `${key.namespace}/${key.name}`)),
+    h('dt', {}, 'Standby'), h('dd', {}, inline(standbyOf(claim))),
+    h('dt', {}, 'Lost with the node'), h('dd', {}, inline(lossOf(claim)), failoverButton(claim)));
+}
+
+/**
+ * The local-path claims of a node. It is shown, and polls, only while the node is not Ready.
+ * @param {Subject} subject @param {AbortSignal} signal
+ */
+export function strandedClaimsCard(subject, signal) {
+  const body = h('div', {}, loading());
+  const element = card('Claims on this node', null, body);
+  /** @type {AbortController | undefined} */
+  let polling;
+  subject.onChange(() => {
+    const ready = subject.object?.status?.conditions?.find(({ type }) => type === 'Ready');
+    element.hidden = !ready || ready.status === 'True';
+    if (element.hidden) {
+      polling?.abort();
+      polling = undefined;
+    } else if (!polling) {
+      polling = new AbortController();
+      poll('storage', {}, { every: 5000, signal: AbortSignal.any([signal, polling.signal]) }, (data, error) => {
+        if (!data) return update(body, error && failure(error));
+        const own = data.claims.filter(({ node, isLocal }) => node === subject.key.name && isLocal !== false);
+        update(body, warnings(error ? [`Not current: ${error.message}`] : []),
+          own.length ? own.map(strandedClaim) : empty('No local-path claims', 'This covers the claims you can see.'));
+      });
+    }
+  });
+  return element;
 }

@@ -15,6 +15,12 @@ export function openDialog(label, ...content) {
   return dialog;
 }
 
+/** Shows a result that must not go unnoticed, until the user closes it. @param {string} title @param {Child} body */
+export function showResult(title, body) {
+  const close = h('button', { type: 'button', autofocus: true, onclick: () => dialog.close() }, 'Close');
+  const dialog = openDialog(title, h('form', {}, h('h2', {}, title), body, h('footer', {}, close)));
+}
+
 /**
  * Asks before an action. If it fails, the dialog stays open and shows why.
  * @param {{title: string, body: Child, verb: string, isDangerous?: boolean, run: () => Promise<void>}} action

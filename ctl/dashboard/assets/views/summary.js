@@ -9,7 +9,7 @@ import { idOf, store } from '../lib/store.js';
 import { appCards } from '../parts/app-cards.js';
 import { autoscalerCard } from '../parts/autoscaler.js';
 import { causeChain } from '../parts/causes.js';
-import { claimCard } from '../parts/claim.js';
+import { claimCard, strandedClaimsCard } from '../parts/claim.js';
 import { WORKLOADS } from '../parts/pages.js';
 import { card, empty, failure, loading } from '../parts/states.js';
 import { usageCard } from '../parts/usage.js';
@@ -110,8 +110,9 @@ export function summaryTab(subject, signal) {
   const diagnosis = diagnosisCard(key, version, signal);
   const app = key.kind === 'App' ? appCards(subject, signal) : undefined;
   const claim = key.kind === 'PersistentVolumeClaim' && claimCard(subject, signal);
+  const stranded = key.kind === 'Node' && strandedClaimsCard(subject, signal);
   const isMapped = MAPPED.includes(key.kind);
   return h(isMapped ? 'div.split.mapped' : 'div.split', {}, isMapped && card('Map', null, map),
-    h('div.stack', {}, app?.objects, claim, autoscalers, card('Details', null, details)),
+    h('div.stack', {}, app?.objects, claim, stranded, autoscalers, card('Details', null, details)),
     h('div.stack', {}, diagnosis, app?.releases, MEASURED.includes(key.kind) && usageCard(key, signal)));
 }
