@@ -149,7 +149,6 @@ enum Command {
 pub fn run() -> ExitCode {
     host::version::set_commit(env!("COX_BUILD_COMMIT"));
     ctl::simulation::set_simulator(crate::simulation::start);
-    ctl::mover::set_connector(cluster_commands::volume::drain::connect);
     let mut args = match ctl_cli::prepare::<Cli>(std::env::args_os().collect()) {
         ControlFlow::Break(code) => return code,
         ControlFlow::Continue(args) => args,

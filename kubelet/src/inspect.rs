@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
 use kubelet_runtime::cgroup::Usage;
 use kubelet_runtime::cri::ContainerState;
 
@@ -23,7 +23,8 @@ pub trait Extension: Debug + Send + Sync {
         request: extension::Request,
     ) -> BoxFuture<'static, Result<extension::Response, extension::Error>>;
 
-    /// Serves an authorized `POST /transfer/OPERATION` of the user named `client`, over its upgraded connection.
+    /// Serves an authorized operation below `/transfer/` or `/stream/` of the user named `client`, over its upgraded
+    /// connection.
     fn transfer(
         self: Arc<Self>,
         _kubelet: Inspector,
@@ -72,6 +73,11 @@ impl Inspector {
     /// A client with the node's identity.
     pub fn client(&self) -> kube::Client {
         self.agent.client.clone()
+    }
+
+    /// This node, once the kubelet has seen it. `None` if the kubelet ends first.
+    pub async fn node(&self) -> Option<Arc<Node>> {
+        self.agent.node.subscribe().wait_for(Option::is_some).await.ok()?.clone()
     }
 
     /// A directory on the file system that has images and what containers write.

@@ -21,6 +21,9 @@ use crate::{labels, qos, spec};
 pub(crate) const REASON: &str = "Terminated";
 pub(crate) const MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
 
+/// How long a shutdown waits for the handover of volumes after their Pods have stopped.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// What a Pod's worker holds until its Pod has ended and the API knows.
 pub(crate) type Guard = mpsc::Sender<Infallible>;
 
@@ -81,6 +84,8 @@ fn limits_in_container() -> Option<[Duration; 2]> {
 pub(crate) async fn run(agent: Arc<Agent>) {
     let said = "Shutdown manager detected shutdown event";
     agent.recorder.node(&agent.config.node_name, Type::Normal, "NodeShutdown", said);
+    let inspector = crate::Inspector { agent: Arc::clone(&agent) };
+    let handover = agent.config.local_storage.as_ref().map(|storage| task::spawn(storage.hand_over(inspector)));
     let periods = &agent.config.shutdown_periods;
     let turn = |pod: &Pod| match periods[..] {
         [] => usize::from(qos::is_critical(pod)),
@@ -102,6 +107,11 @@ pub(crate) async fn run(agent: Arc<Agent>) {
         if ended.is_err() {
             tracing::warn!(seconds, "Pods did not stop within the shutdown grace period");
         }
+    }
+    if let Some(handover) = handover
+        && tokio::time::timeout(HANDOVER_TIMEOUT, handover).await.is_err()
+    {
+        tracing::warn!("volumes were not handed over to their standbys in time, and wait for this node");
     }
     agent.config.shutdown.ended.cancel();
 }

@@ -1,9 +1,13 @@
 //! What clients, servers and nodes exchange about `local-path` volumes: deleted ones, other data that no claim uses,
-//! and [`standby`] copies.
+//! [`standby`] copies and [`transfer`]s.
 //!
 //! Times are seconds since 1970. Versions may differ between the three, so every field has a default.
 
+mod migration;
+pub mod operation;
+pub mod placement;
 pub mod standby;
+pub mod transfer;
 
 use serde::{Deserialize, Serialize};
 

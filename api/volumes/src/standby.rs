@@ -19,10 +19,8 @@ pub const DIRECTORY: &str = ".standby";
 
 pub const DEFAULT_INTERVAL_SECONDS: u64 = 30;
 pub const MAX_INTERVAL_SECONDS: u64 = 3600;
-/// A copy is behind when it is this much older than its interval.
+/// A copy is behind when it is this much older than its interval. An automatic failover loses no more than both.
 pub const MAX_DELAY_SECONDS: u64 = 30;
-/// An automatic failover does not use a copy that was this much older than its interval when the node was lost.
-pub const MAX_AUTOMATIC_DELAY_SECONDS: u64 = 600;
 
 /// `GET ?namespace` returns a [`Listing`] to those who may list that namespace's claims. It is below `/cox/monitor/`.
 pub const ROUTE: &str = "volumes/standbys";
@@ -88,6 +86,8 @@ pub enum Phase {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Former {
+    /// The ID of the failover. It is empty if release 0.5 has made that.
+    pub id: String,
     pub node: String,
     /// The time of the copy that took over. What was written after it is only in this data.
     pub copied: i64,
@@ -111,6 +111,9 @@ pub struct State {
     /// Why a failover would not be automatic although the volume asks for that, or would not start the Pod.
     pub obstacle: Option<String>,
     pub lease: Option<Lease>,
+    /// Since when the volume's node is known to have lost its disk or its directory.
+    #[serde(rename = "diskFailed", skip_serializing_if = "Option::is_none")]
+    pub disk_failed: Option<i64>,
     /// Earlier copies, newest first. A failover can use them until the one at `place` is whole.
     pub earlier: Vec<Place>,
     /// The copies that wait to be removed.
@@ -131,6 +134,8 @@ pub struct Standby {
     pub interval_seconds: u64,
     /// The age of the whole copy. `None` if there is none, or if its node does not respond and its time is unknown.
     pub age_seconds: Option<u64>,
+    /// The most that a failover would lose, if the volume's node or disk is lost. Unlike the age, it does not grow then.
+    pub loss_seconds: Option<u64>,
     /// Whether the copy's node has responded.
     pub is_reachable: bool,
     pub state: State,
@@ -152,6 +157,8 @@ pub struct Report {
     /// The size of the volumes that the request asked to measure.
     pub bytes: u64,
     pub copies: Vec<CopyStatus>,
+    /// Why the node cannot send the volumes of a `send`: their disk has failed, or lacks them. It reports nothing else.
+    pub failure: Option<String>,
 }
 
 /// A standby copy on a node.
@@ -165,12 +172,20 @@ pub struct CopyStatus {
     pub age_seconds: u64,
     /// Why the last update failed.
     pub error: Option<String>,
-    /// How long ago the volumes' node last renewed its lease here.
+    /// How long ago the volumes' node last renewed its lease here. After a restart, it counts from that.
     pub renewed_seconds_ago: Option<u64>,
     /// Whether a failover has revoked the lease that the node was last assigned.
     pub is_revoked: bool,
     /// Whether the node cannot tell what the copy holds. [`Self::error`] then says why.
     pub is_unreadable: bool,
+    /// Whether the node cannot connect to the volumes' node.
+    pub is_cut_off: bool,
+    /// The bytes that have arrived over the present connection.
+    pub received: u64,
+    /// Whether little is left to send of a transfer.
+    pub is_caught_up: bool,
+    /// The ID of the transfer whose last changes the copy has.
+    pub finished: Option<String>,
 }
 
 impl Report {

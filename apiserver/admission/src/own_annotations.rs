@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use api::local_path::{BACKUP_COMMAND, BACKUP_CONTAINER};
+use api::local_path::{BACKUP_COMMAND, BACKUP_CONTAINER, TRANSFER};
 use api::{Gvr, Object, Status, object};
 use apiserver_auth::user::GROUP_MASTERS;
 use apiserver_auth::{Attributes, Authorizer, Objects};
@@ -27,7 +27,8 @@ const RIGHTS: [(&str, &str); 3] = [(BACKUP_COMMAND, "exec"), (BACKUP_CONTAINER, 
 /// Says which server's add-on file an object follows. A forged one would stop the servers from restoring the object.
 const ADDON_ORIGIN: &str = "coxswain/manifest-origin";
 
-/// It cannot be disabled. It covers namespaced objects, because others need an administrator or a node.
+/// It cannot be disabled. It covers namespaced objects and the transfers of volumes. The annotations of other objects
+/// need an administrator or a node.
 pub struct OwnAnnotations(pub Arc<dyn Authorizer>);
 
 fn is_own(key: &str) -> bool {
@@ -85,6 +86,10 @@ impl Plugin for OwnAnnotations {
     }
 
     fn validate(&self, request: &Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
+        let transfer = annotation(request.object.as_ref(), TRANSFER);
+        if request.is("", "persistentvolumes") && transfer.is_some() && transfer != annotation(request.old, TRANSFER) {
+            self.require_for_transfer(request, objects)?;
+        }
         let (new, old) = (request.object.as_ref().filter(|_| !request.namespace.is_empty()), request.old);
         let is_pod_update = old.is_some() && is_pod(request.gvr);
         let key = compose::POD_ANNOTATION;
@@ -110,6 +115,23 @@ impl Plugin for OwnAnnotations {
 }
 
 impl OwnAnnotations {
+    /// The servers perform a transfer with their own rights: they stop the claim's Pods, and copy between nodes.
+    fn require_for_transfer(&self, request: &Request<'_>, all: &dyn Objects) -> Result<(), Status> {
+        let claim = request.object.as_ref().and_then(|it| object::at(it, &["spec", "claimRef", "namespace"]));
+        let (user, namespace) = (request.user, claim.and_then(Value::as_str).unwrap_or_default());
+        let delete = Attributes { namespace, ..Attributes::resource(user, "delete", "", "pods") };
+        let proxy = Attributes { subresource: "proxy", ..Attributes::resource(user, "create", "", "nodes") };
+        for (right, text) in [(delete, "delete the Pods of its claim's namespace"), (proxy, "create nodes/proxy")] {
+            if !self.0.authorize(&right, all).is_allowed() {
+                let name = &user.name;
+                return Err(
+                    request.forbidden(&format!("a transfer needs the right to {text}, which user {name:?} lacks"))
+                );
+            }
+        }
+        Ok(())
+    }
+
     fn require(&self, request: &Request<'_>, key: &str, subresource: &str, all: &dyn Objects) -> Result<(), Status> {
         let (user, namespace, name) = (request.user, request.namespace, request.name);
         let create = Attributes { namespace, name, subresource, ..Attributes::resource(user, "create", "", "pods") };

@@ -46,7 +46,7 @@ impl Monitor {
             route if volume_provisioner::routes::serves(route) => {
                 let server =
                     self.server.upgrade().ok_or_else(|| Error::unavailable("the server is stopping".into()))?;
-                let service = server.in_process(UserInfo::new(volume_transfer::relocate::recovery::USER, &[]));
+                let service = server.in_process(UserInfo::new(volume_provisioner::transfers::USER, &[]));
                 Box::pin(volume_provisioner::routes::serve(&*caller, &client::in_process(service, "default"), &request))
                     .await
             }

@@ -1,6 +1,6 @@
-//! Finishes what interrupted commands leave behind: key rotations and volume transfers. It also fails volumes over.
+//! Performs the transfers of volumes, and finishes the key rotations that interrupted commands leave behind.
 //!
-//! All are safe to run on all servers at once, and beside a command that is only slow, so there is no election.
+//! Both are safe to run on all servers at once, and beside a command that is only slow, so there is no election.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,11 +8,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use apiserver_auth::UserInfo;
 use client::parts::Parts;
-use futures::StreamExt as _;
+use futures::{FutureExt as _, StreamExt as _};
 use keys::rotation::{self, Phase, Rotation};
-use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use volume_transfer::relocate::recovery as transfers;
+use volume_provisioner::transfers;
 
 use crate::admin_client::AdminClient;
 use crate::encryption::plan;
@@ -28,16 +27,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub fn start(server: &apiserver::Server, local: &LocalServer, parts: &mut Parts) {
     let client = client::in_process(server.in_process(UserInfo::new(transfers::USER, &[])), "default");
     let local = Arc::new(local.clone());
-    let for_transfers = Arc::clone(&local);
+    let (name, own) = (local.machine.name.clone(), Arc::clone(&local));
+    let connect = Box::new(move || connect(Arc::clone(&own)).boxed());
+    let server = Arc::new(transfers::Server { name, client, connect, fault_point: kubelet_runtime::faults::hold });
     parts.keep("volume transfers", move |stop| {
-        let local = Arc::clone(&for_transfers);
-        let client = client.clone();
-        let connect: Arc<transfers::Connect> = Arc::new(move || Box::pin(connect(Arc::clone(&local))));
-        let run = async move {
-            let has_standby = Notify::new();
-            let failovers = volume_provisioner::failover::run(client.clone(), Arc::clone(&connect), &has_standby);
-            futures::future::join(transfers::run(client, &*connect, &|| has_standby.notify_one()), failovers).await
-        };
+        let run = transfers::run(Arc::clone(&server));
         async move {
             stop.run_until_cancelled(run).await;
             Ok(())

@@ -134,7 +134,7 @@ impl Router {
             ["localVolumes", group, name] => {
                 super::local_volumes::serve(agent, &request, &format!("{group}/{name}")).await
             }
-            ["transfer", operation] => transfer::serve(agent, operation, client, request),
+            ["transfer" | "stream", operation] => transfer::serve(agent, operation, client, request),
             ["monitor", ..] => super::extension::serve(agent, request).await,
             ["revocations"] => super::revocations::confirm(&query).await,
             ["demand", operation] => super::demand::serve(agent, request.method(), operation, &query).await,

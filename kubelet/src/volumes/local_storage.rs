@@ -40,6 +40,11 @@ pub trait LocalStorage: Debug + Send + Sync {
     /// Runs while the kubelet does. It erases deleted volumes before a disk reaches an eviction threshold.
     fn run(self: Arc<Self>, kubelet: crate::Inspector) -> BoxFuture<'static, ()>;
 
+    /// Runs while a shutdown of the node stops its Pods. It ends when the volumes that can go to another node have gone.
+    fn hand_over(&self, _kubelet: crate::Inspector) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+
     /// Whether deleted volumes hold space on the file system of `disk`, which is then not short of it. Blocks briefly.
     fn has_deleted_volumes(&self, config: &Config, disk: &Path) -> bool;
 

@@ -77,20 +77,19 @@ pub const NODE: &[&str] = &[
     "/revocations",
     "/sharedImageCopies/",
     "/sharedImages/",
-    "/transfer/backup-command",
-    "/transfer/build-app",
+    "/stream/backup-command",
+    "/stream/build-app",
+    "/stream/images",
+    "/stream/save-images",
     "/transfer/discard",
     "/transfer/fetch",
-    "/transfer/images",
     "/transfer/inspect",
     "/transfer/keep",
     "/transfer/mark",
-    "/transfer/mirror",
     "/transfer/offer",
     "/transfer/promote",
     "/transfer/pull",
     "/transfer/read",
-    "/transfer/save-images",
     "/transfer/write",
 ];
 
@@ -102,6 +101,12 @@ pub fn of_server(path: &str) -> Option<&'static ServerRoute> {
 /// The entry of [`NODE`] for a request's path.
 pub fn of_node(path: &str) -> Option<&'static str> {
     NODE.iter().copied().find(|route| covers(route, path))
+}
+
+/// The path of a kubelet's operation that upgrades its connection. `/transfer/` has only those on volumes.
+pub fn of_operation(operation: &str) -> String {
+    let stream = format!("/stream/{operation}");
+    if NODE.contains(&stream.as_str()) { stream } else { format!("/transfer/{operation}") }
 }
 
 /// Whether a kubelet's path starts or stops a fault, for which the right to `nodes/proxy` is not enough.

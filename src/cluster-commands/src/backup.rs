@@ -24,7 +24,7 @@ use serde_json::json;
 use util::size;
 
 use crate::args::backup::{BackupAction, BackupFile, ListArgs, RestoreArgs, S3Args, SaveArgs, VerifyArgs};
-use crate::volume::progress::Meter;
+use ctl::meter::Meter;
 
 /// What `verify` says of volumes in a backup from before copies were of one instant.
 const OLDER_BACKUP: &str = "this backup copied each file at another time, so a volume that an app wrote to meanwhile \

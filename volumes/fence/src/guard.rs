@@ -20,11 +20,12 @@ use extension::Query;
 use kubelet::Config;
 use kubelet_runtime::cgroup::{Layout, kill_all};
 use nix::sys::signal::SigSet;
+use volume_api::operation::FETCH;
+use volume_machine::lease::{DURATION, Grantor};
 use volume_transfer::node::{TlsConnector, connect_directly};
-use volume_transfer::standby::LEASE_DURATION;
 
 use crate::group::Group;
-use crate::lease::{self, Fence, Grantor, Lease};
+use crate::lease::{self, Fence, Lease};
 
 /// The first argument with which `cox` runs [`main`].
 pub const COMMAND: &str = "lease-guard";
@@ -137,7 +138,7 @@ fn refresh(known: &mut BTreeMap<PathBuf, Known>, dir: &Path, layout: &Layout) ->
         // The Pods come first, because a new lease is granted before it gets any.
         let pods = lease.pods();
         // A grant is never taken back. Its file goes when the fence is lifted, perhaps before those of the Pods.
-        is_current &= lease.end().map(|end| known.end = known.end.max(end)).is_ok();
+        is_current &= lease.read().map(|lease| known.end = known.end.max(lease.end())).is_ok();
         let Ok(pods) = pods else {
             is_current = false;
             continue;
@@ -179,8 +180,8 @@ async fn keep_renewing(dir: &Path, [authority, certificate, key]: &[PathBuf; 3],
 
 async fn renew(lease: Lease, fence: &Fence, tls: &TlsConnector, granted: &SyncSender<Renewal>) -> Result<()> {
     let (query, asked) = (Query::default().with("set", &fence.set).with("lease", &fence.lease), lease::now());
-    connect_directly(tls, &fence.standby, "fetch", &query).await?.receive(&|_| ()).await?;
-    let sent = granted.try_send(Renewal { lease: lease.0.clone(), end: asked + LEASE_DURATION });
+    connect_directly(tls, &fence.standby, FETCH, &query).await?.receive(&|_| ()).await?;
+    let sent = granted.try_send(Renewal { lease: lease.0.clone(), end: asked + DURATION });
     // `cox` and the next guard read the file.
     lease.grant(Grantor::Standby, asked)?;
     Ok(sent?)
@@ -199,7 +200,7 @@ mod tests {
         util::fs::create_dir_all(&lease.0).unwrap();
         lease.grant(Grantor::Server, lease::now()).unwrap();
         lease.add_pod("a", "/pod-a").unwrap();
-        let end = lease.end().unwrap();
+        let end = lease.read().unwrap().end();
         assert!(refresh(&mut known, &node, &layout));
         fs::rename(lease.0.join("server"), lease.0.join("lifted")).unwrap();
         assert!(refresh(&mut known, &node, &layout) && known[&lease.0].end == end);

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use nix::libc;
 use serde::{Deserialize, Serialize};
-use volume_transfer::standby::LEASE_DURATION;
+use volume_machine::lease::{self as machine, Grantor};
 
 const ROOT: &str = "/run/cox/leases";
 const POD_PREFIX: &str = "pod-";
@@ -47,20 +47,8 @@ pub struct Fence {
     pub standby: Vec<SocketAddr>,
 }
 
-/// Who has renewed a lease.
-#[derive(Clone, Copy)]
-pub enum Grantor {
-    Server,
-    Standby,
-}
-
-impl Grantor {
-    fn file(self) -> &'static str {
-        match self {
-            Self::Server => "server",
-            Self::Standby => "standby",
-        }
-    }
+fn file_of(grantor: Grantor) -> &'static str {
+    if grantor == Grantor::Server { "server" } else { "standby" }
 }
 
 /// The time since boot, which nobody can set, and which goes on while the machine is suspended.
@@ -111,24 +99,20 @@ impl Lease {
         serde_json::from_slice(&fs::read(self.0.join("fence")).ok()?).ok()
     }
 
-    /// Records a renewal. `asked` is the time before the request, so the lease ends no later than its grantor assumes.
+    /// Records a renewal, as [`machine::Lease::grant`] does.
     pub fn grant(&self, by: Grantor, asked: Duration) -> io::Result<()> {
-        let until = asked.saturating_add(LEASE_DURATION).as_millis();
-        replace(&self.0.join(by.file()), format!("{} {until}", boot()?).as_bytes())
+        let mut lease = machine::Lease::default();
+        lease.grant(by, asked);
+        replace(&self.0.join(file_of(by)), format!("{} {}", boot()?, lease.end().as_millis()).as_bytes())
     }
 
-    /// When it ends, by the clock of [`now`]. Zero if it was never granted.
-    pub fn end(&self) -> io::Result<Duration> {
-        let until = |by: Grantor| -> io::Result<Option<u64>> {
-            let (text, boot) = (util::fs::read_to_string(self.0.join(by.file()))?, boot()?);
-            Ok(text.and_then(|text| text.strip_prefix(boot)?.trim().parse().ok()))
+    /// Its grants since the boot, by the clock of [`now`].
+    pub fn read(&self) -> io::Result<machine::Lease> {
+        let until = |by: Grantor| -> io::Result<Duration> {
+            let (text, boot) = (util::fs::read_to_string(self.0.join(file_of(by)))?, boot()?);
+            Ok(Duration::from_millis(text.and_then(|text| text.strip_prefix(boot)?.trim().parse().ok()).unwrap_or(0)))
         };
-        Ok(Duration::from_millis(until(Grantor::Server)?.max(until(Grantor::Standby)?).unwrap_or(0)))
-    }
-
-    /// Zero if it has ended, or was never granted.
-    pub fn remaining(&self) -> io::Result<Duration> {
-        Ok(self.end()?.saturating_sub(now()))
+        Ok(machine::Lease { standby: until(Grantor::Standby)?, server: until(Grantor::Server)? })
     }
 
     pub fn add_pod(&self, uid: &str, cgroup: &str) -> io::Result<()> {
@@ -171,12 +155,12 @@ mod tests {
     fn a_lease_lasts_from_the_latest_request_that_either_grantor_has_granted_since_boot() {
         let dir = tempfile::tempdir().unwrap();
         let lease = Lease(dir.path().to_owned());
-        assert!(lease.remaining().unwrap().is_zero());
-        lease.grant(Grantor::Server, now() - LEASE_DURATION).unwrap();
-        assert!(lease.remaining().unwrap().is_zero(), "the response came too late");
+        assert!(lease.read().unwrap().end() <= now());
+        lease.grant(Grantor::Server, now() - machine::DURATION).unwrap();
+        assert!(lease.read().unwrap().end() <= now(), "the response came too late");
         lease.grant(Grantor::Standby, now() + Duration::from_hours(1)).unwrap();
-        assert!(lease.remaining().unwrap() > LEASE_DURATION);
+        assert!(lease.read().unwrap().end() > now() + machine::DURATION);
         fs::write(dir.path().join("standby"), format!("another-boot {}", u64::MAX)).unwrap();
-        assert!(lease.remaining().unwrap().is_zero());
+        assert!(lease.read().unwrap().end() <= now());
     }
 }

@@ -20,23 +20,22 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use util::file::{Durability, Replace, Temporary, sync_parent};
 use views::core::v1::PersistentVolume;
+use volume_api::transfer::{LEASES_ANNOTATION, Transfer};
 use volume_copy::{MOUNTS, mounted_by};
-use volume_transfer::relocate::may_hold_lease;
+use volume_machine::lease::{DURATION, Grantor, State, is_renewed_by};
+use volume_transfer::objects::hostname_of;
 use volume_transfer::standby::may_have_lease;
 
 pub use self::lease::Fence;
-use self::lease::{Grantor, Lease};
+use self::lease::Lease;
 
 const TICK: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(50);
-/// The servers are asked when no more than this is left of a lease.
-const SERVER_RENEWAL: Duration = Duration::from_secs(11);
 /// The wait after they have not renewed a lease that may still be saved.
 const RENEWAL_RETRY: Duration = Duration::from_millis(200);
 const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a container waits for a lease, and how much of it must be left. Its start is retried after that.
+/// How long a container waits for a lease. Its start is retried after that.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-const START_MARGIN: Duration = Duration::from_secs(2);
 
 /// Names the work for `cox status`.
 const DETACH: &str = "keep the guard of the volumes' leases running when cox stops";
@@ -86,13 +85,20 @@ pub fn unset(kubelet: &Inspector, set: &str) -> Result<()> {
 pub fn set(kubelet: &Inspector, volumes: &[String], fence: Option<&Fence>) -> Result<()> {
     let (mut guard, config) = (GUARD.lock(), kubelet.config());
     let known = stored(config)?;
+    let is_replaced = |other: &&Fence| {
+        fence.is_none_or(|fence| fence.lease != other.lease) && other.volumes.iter().any(|it| volumes.contains(it))
+    };
     if let Some(fence) = fence.filter(|fence| !known.contains(fence)) {
         let (lease, path) = (lease_of(config, fence), stored_in(config).join(&fence.lease));
         let store = || {
             lease.publish(fence)?;
-            // No failover relies on a lease before this node has confirmed it.
+            // No failover relies on a lease before this node has confirmed it. One may rely on the lease that it
+            // replaces, which a late assignment must not prolong.
             if !util::fs::exists(&path)? {
-                lease.grant(Grantor::Server, lease::now())?;
+                let earlier =
+                    known.iter().find(|it| is_replaced(it)).map(|it| lease_of(config, it).read()).transpose()?;
+                lease
+                    .grant(Grantor::Standby, earlier.map_or_else(lease::now, |it| it.end().saturating_sub(DURATION)))?;
             }
             util::fs::create_dir_all(stored_in(config)).and_then(|()| sync_parent(&stored_in(config)))?;
             let replace = Replace::private(Temporary::Reused(path.with_extension("new")), Durability::FileAndDirectory);
@@ -102,9 +108,6 @@ pub fn set(kubelet: &Inspector, volumes: &[String], fence: Option<&Fence>) -> Re
         ADDED.notify_one();
         store().with_context(|| format!("store the fence {}", path.display()))?;
     }
-    let is_replaced = |other: &&Fence| {
-        fence.is_none_or(|fence| fence.lease != other.lease) && other.volumes.iter().any(|it| volumes.contains(it))
-    };
     known.iter().filter(is_replaced).try_for_each(|other| remove(config, other))?;
     enforce(kubelet, &mut guard).map(drop)
 }
@@ -195,51 +198,78 @@ async fn enforce_now(kubelet: &Inspector) -> Result<Vec<Fence>> {
     task::spawn_blocking(move || enforce(&kubelet, &mut GUARD.lock())).await?
 }
 
+/// Sets or removes an annotation of this node.
+pub async fn annotate(api: &Objects, config: &Config, key: &str, value: Option<&str>) -> Result<()> {
+    let patch = json::json!({"metadata": {"annotations": {key: value}}});
+    let written = api.merge_patch(&format!("/api/v1/nodes/{}", config.node_name), &patch).await;
+    written.map(drop).with_context(|| format!("annotate node {}", config.node_name))
+}
+
 /// Runs while the kubelet does. Without a fence it wakes no timer.
 pub async fn run(kubelet: Inspector) {
     let (api, mut fences) = (Objects::new(kubelet.client()).with_timeout(SERVER_TIMEOUT), Vec::new());
+    // What the Node is known to list. An earlier process may have listed something.
+    let mut listed = None;
     loop {
         let (config, enforced) = (kubelet.config(), enforce_now(&kubelet).await);
-        fences = match config.failures.track("enforce the leases of volumes", enforced) {
-            Some(none) if none.is_empty() => {
-                fences = none;
-                ADDED.notified().await;
-                continue;
-            }
-            Some(fences) => fences,
-            // One fence's failure must not let the leases of the others end.
-            None => stored(config).unwrap_or(fences),
-        };
-        let renewals = futures::future::join_all(fences.iter().map(|fence| renew(config, &api, fence))).await;
+        let enforced = config.failures.track("enforce the leases of volumes", enforced);
+        let is_idle = enforced.as_ref().is_some_and(Vec::is_empty) && listed.as_ref().is_none_or(String::is_empty);
+        // One fence's failure must not let the leases of the others end.
+        fences = enforced.unwrap_or_else(|| stored(config).unwrap_or(fences));
+        if is_idle {
+            ADDED.notified().await;
+            continue;
+        }
         let mut wait = TICK;
-        for (fence, error) in fences.iter().zip(renewals).filter_map(|(fence, it)| Some((fence, it.err()?))) {
+        if let Err(error) = renew_all(config, &api, &fences, &mut listed).await {
             tracing::debug!(error = client::error::message(&*error), "cannot renew a lease with the servers");
-            if !lease_of(config, fence).remaining().is_ok_and(|left| left.is_zero()) {
-                wait = RENEWAL_RETRY;
-            }
+            let has_ended = |it| lease_of(config, it).read().is_ok_and(|it| it.state(lease::now()) == State::Ended);
+            wait = if fences.iter().all(has_ended) { TICK } else { RENEWAL_RETRY };
         }
         tokio::time::sleep(wait).await;
     }
+}
+
+/// Lists on the Node the leases that rest on the servers, and renews those that are low.
+async fn renew_all(config: &Config, api: &Objects, fences: &[Fence], listed: &mut Option<String>) -> Result<()> {
+    let (mut alone, mut low) = (Vec::new(), Vec::new());
+    for fence in fences {
+        let is_unused = |volume: &String| mounted_by(&config.pods_dir(), volume).is_ok_and(|pods| pods.is_empty());
+        // A lease that cannot be read may be about to end.
+        match lease_of(config, fence).read().map_or(State::Low, |lease| lease.state(lease::now())) {
+            State::Shared => continue,
+            State::Ended if fence.volumes.iter().all(is_unused) => continue,
+            State::Low | State::Ended => low.push(renew(config, api, fence)),
+            State::Alone => {}
+        }
+        alone.push(&*fence.lease);
+    }
+    // It is written before each renewal, because the Node may have been deleted and have registered again.
+    let list = alone.join(",");
+    if !low.is_empty() || listed.as_ref() != Some(&list) {
+        *listed = None;
+        annotate(api, config, LEASES_ANNOTATION, Some(&*list).filter(|list| !list.is_empty())).await?;
+        *listed = Some(list);
+    }
+    futures::future::join_all(low).await.into_iter().collect()
 }
 
 /// A read of the volumes renews the lease, because a failover changes them first and then waits for it to end. A node
 /// may read only the volumes of its Pods.
 async fn renew(config: &Config, api: &Objects, fence: &Fence) -> Result<()> {
     let (lease, asked) = (lease_of(config, fence), lease::now());
-    if lease.remaining()? > SERVER_RENEWAL {
-        return Ok(());
-    }
     let (mut is_mounted, mut is_needed) = (false, false);
     for name in &fence.volumes {
         if mounted_by(&config.pods_dir(), name)?.is_empty() {
             continue;
         }
         let stored = api.get(&format!("/api/v1/persistentvolumes/{name}")).await?;
-        if !may_hold_lease(PersistentVolume::of(&stored), &fence.hostname) {
+        let volume = PersistentVolume::of(&stored);
+        if !is_renewed_by(hostname_of(volume) == fence.hostname, &Transfer::of(volume)) {
             return Ok(());
         }
         is_mounted = true;
-        is_needed |= may_have_lease(PersistentVolume::of(&stored));
+        is_needed |= may_have_lease(volume);
     }
     if is_needed {
         lease.grant(Grantor::Server, asked)?;
@@ -267,7 +297,7 @@ pub async fn admit_start(kubelet: Inspector, pod: String) -> Result<()> {
     loop {
         let mut holds_all = true;
         for lease in enforce_now(&kubelet).await?.into_iter().filter(is_used).map(|fence| lease_of(config, &fence)) {
-            holds_all &= lease.remaining()? > START_MARGIN && lease.pods()?.iter().any(|it| it.uid == pod);
+            holds_all &= lease.read()?.allows_start(lease::now()) && lease.pods()?.iter().any(|it| it.uid == pod);
         }
         if holds_all {
             return Ok(());

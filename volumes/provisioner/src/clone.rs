@@ -14,6 +14,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use volume_api::operation::INSPECT;
 use volume_transfer::between::Route;
 use volume_transfer::messages::Inspected;
 use volume_transfer::remote::Kubelets;
@@ -103,7 +104,7 @@ impl Controller {
     async fn copy(&self, claim: &PersistentVolumeClaim, node: &Node, source: &NamespacedName) -> Result<String> {
         let (kubelets, target) = (&Kubelets(self.client.clone()), &node.name_any());
         let own = Query::default().with("volume", &plan::volume_name(claim));
-        let found: Inspected = kubelets.call(target, "inspect", &own).await?;
+        let found: Inspected = kubelets.call(target, INSPECT, &own).await?;
         // The directory gets its name when it is complete, so an earlier attempt has done the work.
         if found.exists {
             return Ok(found.path);
@@ -115,7 +116,7 @@ impl Controller {
         let home = home.filter(|node| plan::is_ready(node)).context("its node is down or gone")?;
         let original = Query::default().with("volume", &volume.name_any());
         let measured: Inspected =
-            kubelets.call(&home.name_any(), "inspect", &original.clone().with("measure", &true)).await?;
+            kubelets.call(&home.name_any(), INSPECT, &original.clone().with("measure", &true)).await?;
         for (node, inspected) in [(target, &found), (&home.name_any(), &measured)] {
             ensure!(inspected.clones, "node {node} runs an older version of cox; upgrade it");
         }
@@ -127,10 +128,7 @@ impl Controller {
         let home: json::Value = json::from_str(&json::to_string(&*home)?)?;
         let write = &own.with("clone", &volume.name_any()).with("id", &uuid::Uuid::new_v4());
         let (source, read) = (views::core::v1::Node::of(&home), &original.with("instant", &"required"));
-        let route = Route { kubelets, source, read, target, write, progress: &|_| () };
-        if route.pull().await?.unreachable.is_some() {
-            route.relay().await?;
-        }
+        Route { kubelets, source, read, target, write, progress: &|_| () }.copy().await?;
         Ok(found.path)
     }
 }

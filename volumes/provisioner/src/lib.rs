@@ -6,6 +6,7 @@ mod deleted;
 mod plan;
 pub mod routes;
 mod standby;
+pub mod transfers;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,6 @@ use serde::Deserialize;
 use serde_json::json;
 
 use plan::{ClaimStep, VolumeStep};
-pub use standby::failover;
 
 const NAME: &str = "local-path-controller";
 const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";

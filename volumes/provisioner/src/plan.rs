@@ -247,6 +247,10 @@ pub fn release(volume: &PersistentVolume, nodes: &[Arc<Node>]) -> VolumeStep {
     if !is_local_path(volume) || !is_free || (deleting && !volume.finalizers().iter().any(|one| one == FINALIZER)) {
         return VolumeStep::Nothing;
     }
+    // Its transfer is undone first, and may still change its node.
+    if volume.annotations().contains_key(api::local_path::TRANSFER) {
+        return VolumeStep::Nothing;
+    }
     if keep {
         return VolumeStep::Forget;
     }

@@ -1,8 +1,13 @@
 //! Gives the transfers of volumes what they need of the kubelet.
 
+use std::sync::{Arc, LazyLock};
+
 use anyhow::{Context as _, Result};
 use kubelet::Inspector;
-use volume_transfer::node::{DeletedVolumes, Host, Pods};
+use volume_transfer::node::{DeletedVolumes, Host, Memory, Pods};
+
+/// It belongs to the process, whose copies go on while its kubelet restarts.
+static MEMORY: LazyLock<Arc<Memory>> = LazyLock::new(Arc::default);
 
 struct KubeletPods(Inspector);
 
@@ -30,5 +35,6 @@ pub fn host(kubelet: &Inspector) -> Host {
         }),
         remove_tree: kubelet_runtime::remove_tree,
         fault_point: kubelet_runtime::faults::hold,
+        memory: Arc::clone(&MEMORY),
     }
 }

@@ -9,13 +9,14 @@ mod hold;
 mod host;
 mod inventory;
 mod routes;
+mod shutdown;
 mod standby;
 mod unused;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use futures::future::{BoxFuture, join};
+use futures::future::{BoxFuture, join3};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt as _;
 use kubelet::local_storage::{LocalStorage, Request};
@@ -67,7 +68,19 @@ impl LocalStorage for Storage {
     }
 
     fn run(self: Arc<Self>, kubelet: Inspector) -> BoxFuture<'static, ()> {
-        Box::pin(async move { join(deleted::reclaim::run(kubelet.clone()), volume_fence::run(kubelet)).await.0 })
+        Box::pin(async move {
+            join3(
+                deleted::reclaim::run(kubelet.clone()),
+                volume_fence::run(kubelet.clone()),
+                shutdown::forget(&kubelet),
+            )
+            .await
+            .0
+        })
+    }
+
+    fn hand_over(&self, kubelet: Inspector) -> BoxFuture<'static, ()> {
+        Box::pin(shutdown::hand_over(kubelet))
     }
 
     fn has_deleted_volumes(&self, config: &Config, disk: &Path) -> bool {

@@ -5,12 +5,14 @@ use http::Method;
 use kubelet::Inspector;
 use kubelet::local_storage::Request;
 use serde_json::{Value, json};
+use volume_api::operation::STANDBY_PREFIX;
 
 use crate::{blocking, directories, standby, unused};
 
 pub(crate) async fn serve(kubelet: Inspector, request: Request) -> Result<Value, Error> {
     let (config, Request { method, name, query }) = (kubelet.config(), &request);
-    if let Some(operation) = name.strip_prefix("standby/").filter(|_| method == Method::PUT) {
+    if let Some(operation) = name.strip_prefix(STANDBY_PREFIX).filter(|_| [Method::PUT, Method::POST].contains(method))
+    {
         let (kubelet, operation, query) = (kubelet.clone(), operation.to_owned(), query.clone());
         let serve = move || standby::serve(&kubelet, &operation, &query).map_err(|it| client::error::message(&*it));
         return blocking(serve).await.map(|report| json!(report)).map_err(Error::internal);

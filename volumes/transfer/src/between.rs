@@ -6,10 +6,11 @@ use std::sync::Arc;
 use anyhow::Result;
 use extension::Query;
 use views::core::v1::Node;
+use volume_api::operation::{OFFER, PULL, READ, WRITE};
 
 use crate::channel::{Progress, Receiver};
 use crate::messages::{self, Changed, Offer};
-use crate::remote::{Call, Kubelets, Upload};
+use crate::remote::{Kubelets, Upload};
 
 /// A copy from one node to another, which may be the same.
 pub struct Route<'a> {
@@ -30,30 +31,29 @@ pub fn addresses(node: Node<'_>) -> Result<String> {
 }
 
 impl Route<'_> {
-    /// The target fetches from the source. If [`Changed::unreachable`] is set, use [`Self::relay`].
-    pub async fn pull(&self) -> Result<Changed> {
-        let (pull, _offer) = self.start("pull").await?;
-        messages::parse(pull.0.receive(self.progress).await?)
+    /// The target fetches from the source. Only if it cannot connect does the data pass through this process.
+    pub async fn copy(&self) -> Result<Changed> {
+        let pulled = self.pull().await?;
+        if pulled.unreachable.is_some() { self.relay().await } else { Ok(pulled) }
     }
 
-    /// Starts `pull` or `mirror` on the target. The second value must be kept until the target has responded once.
-    pub async fn start(&self, operation: &str) -> Result<(Call, Call)> {
+    async fn pull(&self) -> Result<Changed> {
         let (source, offer) = (self.source.metadata().name(), self.read.clone().with("reader", &self.target));
-        let offer = self.kubelets.open(source, "offer", &offer).await?;
+        // The ticket is good while this stays open.
+        let offer = self.kubelets.open(source, OFFER, &offer).await?;
         let Offer { ticket } = messages::parse(offer.0.receive(&|_| ()).await?)?;
         let pull = self.write.clone().with("ticket", &ticket).with("from", &addresses(self.source)?);
-        Ok((self.kubelets.open(self.target, operation, &pull).await?, offer))
+        messages::parse(self.kubelets.open(self.target, PULL, &pull).await?.0.receive(self.progress).await?)
     }
 
-    /// The data passes through this process.
-    pub async fn relay(&self) -> Result<Changed> {
-        let read = self.kubelets.open(self.source.metadata().name(), "read", self.read).await?;
+    async fn relay(&self) -> Result<Changed> {
+        let read = self.kubelets.open(self.source.metadata().name(), READ, self.read).await?;
         let channel = Arc::clone(&read.0);
         let relay: Upload = Box::new(move |out| {
             let mut receiver = Receiver::new(&channel, &|_| ());
             io::copy(&mut receiver, out)?;
             Ok(receiver.trailer)
         });
-        messages::parse(self.kubelets.open(self.target, "write", self.write).await?.upload(relay, self.progress).await?)
+        messages::parse(self.kubelets.open(self.target, WRITE, self.write).await?.upload(relay, self.progress).await?)
     }
 }

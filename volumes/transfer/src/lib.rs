@@ -5,7 +5,6 @@ pub mod between;
 pub mod channel;
 pub mod messages;
 pub mod node;
-pub mod relocate;
 pub mod remote;
 pub mod standby;
 

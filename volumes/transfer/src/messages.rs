@@ -4,27 +4,10 @@ use anyhow::{Context as _, Result};
 use json::Value;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+pub use volume_api::operation::Inspected;
+use volume_api::transfer::Note;
 
 use crate::archive::Packed;
-
-/// The response to `inspect`.
-#[derive(Default, Deserialize, Serialize)]
-#[serde(default)]
-pub struct Inspected {
-    pub path: String,
-    pub exists: bool,
-    /// This and `entries` are 0 unless the request asks to measure the volume.
-    pub bytes: u64,
-    pub entries: u64,
-    /// The free bytes above the node's eviction threshold.
-    pub free: u64,
-    /// The UIDs of the Pods that have it mounted.
-    pub pods: Vec<String>,
-    /// Whether the node knows the parameters `instant` and `clone`.
-    pub clones: bool,
-    /// Whether it knows the operation `mirror`.
-    pub mirrors: bool,
-}
 
 /// The response to `offer`.
 #[derive(Default, Deserialize, Serialize)]
@@ -34,7 +17,7 @@ pub struct Offer {
 }
 
 /// Follows the data of a volume.
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Trailer {
     pub packed: Packed,
@@ -56,20 +39,32 @@ pub struct Changed {
     pub unreachable: Option<String>,
 }
 
-/// Follows the data of a `mirror`, in the order of its volumes.
+impl Changed {
+    /// What the copy on `node` lacks, and where the data is that it has replaced.
+    pub fn notes(&self, node: &str) -> impl Iterator<Item = Note> + use<> {
+        let aside = self
+            .aside
+            .as_ref()
+            .map(|path| format!("the replaced data is in {path} on {node}; delete it when the app works"));
+        self.packed.warnings().into_iter().map(Note::Warning).chain(aside.map(Note::Info))
+    }
+}
+
+/// Follows the last changes of a transfer's mirror.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Trailers {
+    /// The transfer's ID.
+    pub id: String,
+    /// In the order of the set's volumes.
     pub volumes: Vec<Trailer>,
 }
 
-/// The response to `mirror` and `promote`. One without volumes comes first, when a `mirror` has little left to copy.
+/// The response to `promote`.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
-pub struct Mirrored {
+pub struct Promoted {
     pub volumes: Vec<Changed>,
-    /// As in [`Changed`].
-    pub unreachable: Option<String>,
 }
 
 /// Decodes a message, and ignores unknown fields.

@@ -27,12 +27,15 @@ pub struct Kubelets(pub kube::Client);
 impl Kubelets {
     /// Starts an operation on a node. It needs the right to `create` on `nodes/proxy`.
     pub fn open(&self, node: &str, operation: &str, query: &Query) -> BoxFuture<'static, Result<Call>> {
-        let path = format!("/api/v1/nodes/{}/proxy/transfer/{operation}?{query}", util::percent::encode(node));
-        let request = http::Request::post(path).header(header::CONNECTION, "Upgrade").header(header::UPGRADE, PROTOCOL);
+        let url = |path: &str| format!("/api/v1/nodes/{}/proxy{path}?{query}", util::percent::encode(node));
+        let (path, former) = (url(&extension::routes::of_operation(operation)), url(&format!("/transfer/{operation}")));
         let (client, node) = (self.0.clone(), node.to_owned());
         Box::pin(async move {
-            let sent = tokio::time::timeout(TIMEOUT, client.send(request.body(Vec::new().into())?)).await;
-            let response = sent.context("timeout")?.map_err(|error| anyhow!(client::error::message(&error)))?;
+            let mut response = upgrade(&client, &path).await?;
+            // During a rolling upgrade, the node may still run 0.5, which has no `/stream/`.
+            if response.status() == StatusCode::NOT_FOUND && path != former {
+                response = upgrade(&client, &former).await?;
+            }
             let status = response.status();
             if status == StatusCode::SWITCHING_PROTOCOLS {
                 return Ok(Call(Channel::new(Box::new(TokioIo::new(hyper::upgrade::on(response).await?)))));
@@ -48,6 +51,12 @@ impl Kubelets {
         let call = async { messages::parse(self.open(node, operation, query).await?.0.receive(&|_| ()).await?) };
         call.await.with_context(|| format!("node {node}"))
     }
+}
+
+async fn upgrade(client: &kube::Client, path: &str) -> Result<http::Response<kube::client::Body>> {
+    let request = http::Request::post(path).header(header::CONNECTION, "Upgrade").header(header::UPGRADE, PROTOCOL);
+    let sent = tokio::time::timeout(TIMEOUT, client.send(request.body(Vec::new().into())?)).await;
+    sent.context("timeout")?.map_err(|error| anyhow!(client::error::message(&error)))
 }
 
 /// Explains a response that is no upgrade.

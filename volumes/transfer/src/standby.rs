@@ -1,20 +1,13 @@
-//! What commands and controllers need of standby copies: a volume's annotations, and requests to the nodes.
-
-use std::time::Duration;
+//! What the servers need of standby copies: a volume's annotations, and requests to the nodes.
 
 use anyhow::{Context as _, Result};
 use client::objects::{Body, Method, Objects, optional};
 use extension::Query;
-use views::core::v1::{Node, PersistentVolume};
+use views::core::v1::PersistentVolume;
+use volume_api::operation::standby_path;
 use volume_api::standby::{
     ANNOTATION, DEFAULT_INTERVAL_SECONDS, INTERVAL_ANNOTATION, Mode, Report, STATE_ANNOTATION, State,
 };
-
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
-/// A lease lasts this long from the time when its holder asked for it.
-pub const LEASE_DURATION: Duration = Duration::from_secs(15);
-/// How long a failover waits after nobody renews the lease any more. The rest is for the holder to stop its Pods.
-pub const FENCING_TIME: Duration = Duration::from_secs(17);
 
 /// `None` if the volume is not to have a standby.
 pub fn mode_of(volume: PersistentVolume<'_>) -> Option<Mode> {
@@ -37,16 +30,6 @@ pub fn may_have_lease(volume: PersistentVolume<'_>) -> bool {
         && state_of(volume).is_none_or(|state| state.lease.is_some())
 }
 
-/// Whether an administrator has declared that the node's machine is off. As upstream, that needs it to be not Ready.
-pub fn is_out_of_service(node: Node<'_>) -> bool {
-    !node.is_ready() && node.spec().taints().iter().any(|taint| taint.key() == OUT_OF_SERVICE)
-}
-
-/// Whether the servers have declared the node down, because nothing reaches its machine.
-pub fn is_down(node: Node<'_>) -> bool {
-    client::FromJson::from_json(&node.json().to_string()).is_ok_and(|node| client::reachability::is_down(&node))
-}
-
 /// The parameters that name these volumes.
 pub fn naming(volumes: &[&str]) -> Query {
     let (first, others) = volumes.split_first().unwrap_or((&"", &[]));
@@ -55,7 +38,7 @@ pub fn naming(volumes: &[&str]) -> Query {
 
 /// Sends `PUT /localVolumes/standby/OPERATION` to a node. `volumes/storage` describes the operations.
 pub async fn ask(api: &Objects, node: &str, operation: &str, query: &Query) -> Result<Report> {
-    let path = format!("/api/v1/nodes/{}/proxy/localVolumes/standby/{operation}?{query}", util::percent::encode(node));
+    let path = format!("{}?{query}", standby_path(&util::percent::encode(node).to_string(), operation));
     let request = async {
         let response = optional(api.bytes(Method::PUT, &path, Body::Empty).await)?;
         anyhow::Ok(json::from_slice(&response.context("it runs an older version of cox; upgrade it")?)?)

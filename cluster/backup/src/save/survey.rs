@@ -226,7 +226,8 @@ impl Survey {
             return Found::here(request, name);
         }
         let query = Query::default().with("volume", &name).with("measure", &true);
-        let found: Inspected = live.map_err(|why| anyhow!("{why}"))?.call(node, "inspect", &query)?;
+        let found: Inspected =
+            live.map_err(|why| anyhow!("{why}"))?.call(node, volume_api::operation::INSPECT, &query)?;
         ensure!(found.exists, "the node has no directory {}; {}", found.path, lost::volume_hint(volume));
         Ok(Found::new(Size { bytes: found.bytes, entries: found.entries }, found.pods))
     }

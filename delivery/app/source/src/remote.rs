@@ -26,7 +26,7 @@ pub const FEATURE: &str = "CoxswainAppBuild";
 pub const OPTIONS_FEATURE: &str = "CoxswainAppBuildOptions";
 /// Of the nodes that also apply a namespace's guards.
 pub const GUARDS_FEATURE: &str = "CoxswainAppBuildGuards";
-/// The kubelet's transfer operation.
+/// The kubelet's operation below `/stream/`.
 pub const OPERATION: &str = "build-app";
 
 const PROTOCOL: &str = "cox-transfer.v1";
@@ -35,6 +35,14 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_LINE: u64 = 16 << 20;
 
 type Connection = BufReader<TokioIo<Upgraded>>;
+
+async fn open(client: &kube::Client, node: &str, prefix: &str) -> Result<http::Response<kube::client::Body>> {
+    let path = format!("/api/v1/nodes/{}/proxy/{prefix}/{OPERATION}", util::percent::encode(node));
+    let request = http::Request::post(path).header(header::CONNECTION, "Upgrade").header(header::UPGRADE, PROTOCOL);
+    let sent = timeout(START_TIMEOUT, client.send(request.body(Vec::new().into())?)).await;
+    let sent = sent.context("connect to the kubelet")?;
+    sent.map_err(|error| anyhow!("connect to the kubelet: {}", client::error::message(&error)))
+}
 
 /// The leader's end of a build. Dropping it cancels the build.
 pub struct Build(Connection);
@@ -50,11 +58,11 @@ impl Build {
         let source = Some(Source::Images(revision.clone()));
         let mut line = serde_json::to_vec(&Request { input, source })?;
         line.push(b'\n');
-        let path = format!("/api/v1/nodes/{}/proxy/transfer/{OPERATION}", util::percent::encode(node));
-        let request = http::Request::post(path).header(header::CONNECTION, "Upgrade").header(header::UPGRADE, PROTOCOL);
-        let sent = timeout(START_TIMEOUT, client.send(request.body(Vec::new().into())?)).await;
-        let sent = sent.context("connect to the kubelet")?;
-        let response = sent.map_err(|error| anyhow!("connect to the kubelet: {}", client::error::message(&error)))?;
+        let mut response = open(client, node, "stream").await?;
+        // During a rolling upgrade, the node may still run 0.5.
+        if response.status() == StatusCode::NOT_FOUND {
+            response = open(client, node, "transfer").await?;
+        }
         let status = response.status();
         ensure!(status == StatusCode::SWITCHING_PROTOCOLS, "connect to the kubelet: the response is {status}");
         let mut connection = TokioIo::new(hyper::upgrade::on(response).await?);

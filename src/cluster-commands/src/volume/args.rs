@@ -27,7 +27,8 @@ pub enum VolumeAction {
     },
     /// Copy a claim's volume to another node while its Pod runs, then stop the Pod and start it there
     ///
-    /// The Pod's other local-path volumes move with it. After an interruption, run it again.
+    /// The Pod's other local-path volumes move with it. Ctrl-C undoes the move; if the command ends in another way, the
+    /// cluster completes it.
     Move {
         /// Name of the PersistentVolumeClaim
         #[arg(value_parser = parse_claim)]
@@ -57,7 +58,7 @@ pub enum VolumeAction {
         /// The node for the empty volume [default: one that fits the Pod]
         #[arg(long, value_name = "NAME")]
         node: Option<String>,
-        /// Confirm that the Pod starts without its data
+        /// Confirm that the Pod starts without its data, and that its machine is off
         #[arg(short, long)]
         yes: bool,
     },
@@ -90,6 +91,9 @@ pub struct RestoreArgs {
     /// With a repository, take the last copy that had ended by this time, such as 14:05, "2026-01-31 14:05" or 2h
     #[arg(long, value_name = "TIME", value_parser = ctl::parse_past_time)]
     pub at: Option<jiff::Timestamp>,
+    /// Confirm that the claim's machine is off, if it does not respond
+    #[arg(short, long)]
+    pub yes: bool,
     #[command(flatten)]
     pub backup: BackupFile,
 }

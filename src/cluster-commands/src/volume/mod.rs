@@ -1,25 +1,31 @@
 //! `cox volume`: lists, moves, fails over, restores and erases local-path volumes. It needs only the API.
 
 pub mod args;
-pub mod drain;
 mod list;
-pub(crate) mod progress;
+mod replace;
 mod unused;
 
 use std::io;
 use std::sync::{Arc, Mutex, mpsc};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use backup::encryption::Key;
 use backup::restore::origin::Origin;
 use ctl::connection::{Connection, block_on};
+use ctl::meter::Meter;
+use ctl::transfers::{Event, Follower};
+use extension::Query;
+use futures::future::LocalBoxFuture;
 use host::progress::{note, print, say};
-use views::core::v1::PersistentVolumeClaim;
+use views::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use volume_api::operation::{INSPECT, Inspected};
+use volume_api::transfer::Goal;
 use volume_transfer::archive::{Attributes, Entry, Kind};
-use volume_transfer::relocate::{Content, Event, Session};
+use volume_transfer::objects;
+use volume_transfer::remote::Kubelets;
 
 use self::args::{RestoreArgs, VolumeAction, VolumeArgs};
-use self::progress::Meter;
+use self::replace::{Content, Replacement};
 
 /// A backup that waits for the thread that reads its rest. It is shared so that it is never dropped in the async
 /// runtime: a download has a runtime of its own.
@@ -46,7 +52,7 @@ fn open(args: &RestoreArgs) -> Result<Origin> {
 async fn execute(connection: &Connection, action: &VolumeAction, backup: &Waiting) -> Result<()> {
     let (namespace, meter) = (&connection.namespace, Meter::start());
     let observer = |event: Event<'_>| match event {
-        Event::Said(text) => {
+        Event::Info(text) => {
             meter.clear();
             say(text);
         }
@@ -55,45 +61,54 @@ async fn execute(connection: &Connection, action: &VolumeAction, backup: &Waitin
             note(&format!("warning: {text}"));
         }
         Event::Copied { bytes, total } => meter.show(bytes, total),
-        Event::Reached(point) => backup::faults::hold(point),
     };
-    let command = match action {
-        VolumeAction::List { all_namespaces, format } => {
-            return list::run(connection, *all_namespaces, *format).await;
-        }
+    let client = &connection.client;
+    let transfer = async |claim: &str, goal: Goal, node: &str| {
+        let done =
+            Follower::new(client.clone(), namespace, &observer).run(claim, goal, node, None, interrupted()).await;
+        done.map(drop).map_err(|error| with_names(&error, claim, namespace))
+    };
+    let replacement =
+        |claim, node, is_confirmed| Replacement { client, namespace, claim, node, is_confirmed, observer: &observer };
+    match action {
+        VolumeAction::List { all_namespaces, format } => list::run(connection, *all_namespaces, *format).await,
         VolumeAction::Erase { claim, all_namespaces, .. } => {
             let namespace = if *all_namespaces { "" } else { namespace };
-            return unused::erase(&client::Objects::new(connection.client.clone()), namespace, claim.as_deref()).await;
+            unused::erase(&client::Objects::new(client.clone()), namespace, claim.as_deref()).await
         }
         VolumeAction::Move { claim, node } => {
-            format!("cox volume move {claim} {node} -n {namespace}")
-        }
-        VolumeAction::Failover { claim } => format!("cox volume failover {claim} -n {namespace}"),
-        VolumeAction::Restore(args) => {
-            format!("cox volume restore {} BACKUP -n {namespace}", args.claim)
-        }
-        VolumeAction::Abandon { claim, .. } => {
-            format!("cox volume abandon {claim} --yes -n {namespace}")
-        }
-    };
-    let session = Session::new(connection.client.clone(), namespace, &command, &observer);
-    match action {
-        VolumeAction::List { .. } | VolumeAction::Erase { .. } => Ok(()),
-        VolumeAction::Move { claim, node } => {
-            session.move_claim(claim, node).await.with_context(|| format!("cannot move claim {claim} to {node}"))
+            transfer(claim, Goal::Move, node).await.with_context(|| format!("cannot move claim {claim} to {node}"))
         }
         VolumeAction::Failover { claim } => {
-            session.fail_over(claim).await.with_context(|| format!("cannot fail over claim {claim}"))
+            transfer(claim, Goal::Failover, "").await.with_context(|| format!("cannot fail over claim {claim}"))
         }
-        VolumeAction::Restore(args) => restore(&session, namespace, args, Arc::clone(backup)).await,
+        VolumeAction::Restore(args) => {
+            restore(&replacement(&args.claim, args.node.as_deref(), args.yes), args, Arc::clone(backup)).await
+        }
         VolumeAction::Abandon { claim, node, yes } => {
-            let abandoned = abandon(&session, claim, node.as_deref(), *yes).await;
+            let abandoned = abandon(&replacement(claim, node.as_deref(), *yes)).await;
             abandoned.with_context(|| format!("cannot abandon the volume of claim {claim}"))
         }
     }
 }
 
-async fn restore(session: &Session<'_>, namespace: &str, args: &RestoreArgs, backup: Waiting) -> Result<()> {
+/// Ends with Ctrl-C, which has the transfer undone.
+fn interrupted() -> LocalBoxFuture<'static, anyhow::Error> {
+    Box::pin(async {
+        if tokio::signal::ctrl_c().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        anyhow!("interrupted")
+    })
+}
+
+/// Completes the commands in the servers' hints.
+fn with_names(error: &anyhow::Error, claim: &str, namespace: &str) -> anyhow::Error {
+    anyhow!(client::error::message(&**error).replace(" CLAIM", &format!(" -n {namespace} {claim}")))
+}
+
+async fn restore(replacement: &Replacement<'_>, args: &RestoreArgs, backup: Waiting) -> Result<()> {
+    let namespace = replacement.namespace;
     let (claim, from) = (&args.claim, args.from.clone().unwrap_or_else(|| format!("{namespace}/{}", args.claim)));
     let find = |origin: &Origin| origin.find(&from);
     let found = backup.lock().ok().and_then(|opened| opened.as_ref().map(find)).context("the backup is not open")?;
@@ -103,24 +118,36 @@ async fn restore(session: &Session<'_>, namespace: &str, args: &RestoreArgs, bac
         let opened = backup.lock().ok().and_then(|mut opened| opened.take()).context("the backup is not open")?;
         Ok(sender.send(opened.extract(&found, volume, sink).context("read the backup")?)?)
     });
-    let replaced =
-        session.replace(claim, args.node.as_deref(), Some(PersistentVolumeClaim::of(&template)), content).await;
+    let replaced = replacement.run(Some(PersistentVolumeClaim::of(&template)), content).await;
+    let replaced = replaced.map_err(|error| with_names(&error, claim, namespace));
     let node = replaced.with_context(|| format!("cannot restore claim {claim}"))?;
     notes.try_iter().flatten().for_each(|text| note(&format!("note: {text}")));
     print(&format!("restored claim {claim} on {node}, as it was {} ago", crate::backup::age(created)))
 }
 
-async fn abandon(session: &Session<'_>, claim: &str, node: Option<&str>, is_confirmed: bool) -> Result<()> {
-    if let Some(home) = session.node_with_data(claim).await? {
-        bail!("its node {home} is Ready\nhint: `cox volume move` keeps the data; deleting the claim deletes it");
-    } else if !is_confirmed {
-        bail!("its Pod would start without its data\nhint: pass --yes, or use `cox volume restore`");
+async fn abandon(replacement: &Replacement<'_>) -> Result<()> {
+    let (Replacement { namespace, claim, .. }, api) = (replacement, client::Objects::new(replacement.client.clone()));
+    let (volume, nodes) = (ctl::transfers::volume_of(&api, namespace, claim).await?, api.list("/api/v1/nodes").await?);
+    let (name, home) =
+        (PersistentVolume::of(&volume).metadata().name(), objects::node_of(PersistentVolume::of(&volume), &nodes));
+    if objects::node_named(&nodes, home).is_some_and(Node::is_ready) {
+        let found: Inspected =
+            Kubelets(replacement.client.clone()).call(home, INSPECT, &Query::default().with("volume", &name)).await?;
+        ensure!(
+            !found.exists,
+            "its node {home} is Ready\nhint: `cox volume move` keeps the data; deleting the claim deletes it"
+        );
     }
+    ensure!(
+        replacement.is_confirmed,
+        "its Pod would start without its data\nhint: make sure that it no longer runs on {home}, and pass --yes; or use \
+         `cox volume restore`"
+    );
     let empty: Content = Box::new(|volume, sink| {
         let now = jiff::Timestamp::now().as_nanosecond();
         let attributes = Attributes { mode: 0o777, modified: now, accessed: now, ..Attributes::default() };
         Ok(sink.add(&Entry { path: volume.into(), kind: Kind::Directory, attributes }, &mut io::empty())?)
     });
-    let node = session.replace(claim, node, None, empty).await?;
+    let node = replacement.run(None, empty).await.map_err(|error| with_names(&error, claim, namespace))?;
     print(&format!("claim {claim} has an empty volume on {node}"))
 }

@@ -9,13 +9,15 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt as _;
 use views::core::v1 as view;
+use volume_api::operation::STATUS;
 use volume_api::standby::{ANNOTATION, Listing, Mode, Phase, Report, Standby};
 use volume_transfer::standby::{ask, interval_of, mode_of};
 
 use super::Session;
 use crate::deleted::plan::claim_name;
-use crate::plan::is_ready;
+use crate::plan::{is_on, is_ready};
 use crate::standby::{metric, state_of};
+use crate::transfers;
 
 /// A node that has just lost power is still Ready.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,6 +34,9 @@ impl Session<'_> {
         });
         let mut standbys: Vec<Standby> = volumes.values().map(describe).collect();
         let mut nodes = if standbys.is_empty() { Vec::new() } else { self.nodes().await? };
+        let now = jiff::Timestamp::now().as_second();
+        let home = |volume| nodes.iter().find(|node| is_on(volume, node)).map(|node| transfers::view::node(node, now));
+        let homes: Vec<_> = volumes.values().map(|volume| home(volume).unwrap_or_default()).collect();
         nodes.retain(|node| {
             let mut places = standbys.iter().flat_map(|it| it.state.place.iter().chain(&it.state.earlier));
             is_ready(node) && places.any(|place| place.node == node.name_any())
@@ -39,12 +44,12 @@ impl Session<'_> {
         let (api, query) = (Objects::new(self.client.clone()).with_timeout(TIMEOUT), Query::default());
         let (names, mut requests): (Vec<String>, _) = (nodes.iter().map(|node| node.name_any()).collect(), Vec::new());
         for name in &names {
-            requests.push(ask(&api, name, "status", &query));
+            requests.push(ask(&api, name, STATUS, &query));
         }
         let responses = join_all(requests).await;
         let reports = names.iter().zip(responses).filter_map(|(name, report)| Some((name.as_str(), report.ok()?)));
         let reports: BTreeMap<&str, Report> = reports.collect();
-        standbys.iter_mut().for_each(|standby| add_age(standby, &reports));
+        standbys.iter_mut().zip(&homes).for_each(|(standby, home)| add_age(standby, &reports, home, now));
         standbys.sort_unstable_by(|a, b| (&a.namespace, &a.claim).cmp(&(&b.namespace, &b.claim)));
         Ok(Listing { standbys })
     }
@@ -64,13 +69,14 @@ fn describe(volume: &PersistentVolume) -> Standby {
     }
 }
 
-fn add_age(standby: &mut Standby, reports: &BTreeMap<&str, Report>) {
+fn add_age(standby: &mut Standby, reports: &BTreeMap<&str, Report>, home: &volume_machine::Node, now: i64) {
     let Standby { state, volume, .. } = &*standby;
     let places = state.place.iter().chain(&state.earlier);
     let whole = places.filter_map(|place| reports.get(&*place.node)?.copy(&place.set)).find(|copy| copy.has(volume));
     let is_reachable = state.place.as_ref().is_some_and(|place| reports.contains_key(&*place.node));
     let remembered = metric::copied(volume).or(state.copied).filter(|_| !is_reachable && state.phase != Phase::Pending);
-    let remembered =
-        remembered.map(|copied| jiff::Timestamp::now().as_second().saturating_sub(copied).max(0).unsigned_abs());
+    let remembered = remembered.map(|copied| now.saturating_sub(copied).max(0).unsigned_abs());
+    let is_lost = !home.health.may_respond() || state.disk_failed.is_some();
+    standby.loss_seconds = whole.filter(|_| is_lost).map(|copy| volume_machine::loss_seconds(copy, state, home, now));
     (standby.age_seconds, standby.is_reachable) = (whole.map(|copy| copy.age_seconds).or(remembered), is_reachable);
 }

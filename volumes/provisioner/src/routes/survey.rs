@@ -75,7 +75,9 @@ impl Session<'_> {
         let (mut listing, mut storage) = (Listing::default(), BTreeMap::new());
         let states = before.values().chain(after.values()).filter_map(crate::standby::state_of);
         let places = states.flat_map(|it| it.place.into_iter().chain(it.earlier).chain(it.obsolete));
-        let standbys: BTreeSet<String> = places.map(|place| format!("{}/{}", standby::DIRECTORY, place.set)).collect();
+        let transfers = before.values().chain(after.values()).filter_map(crate::standby::transfer_of).flatten();
+        let sets = places.map(|place| place.set).chain(transfers.map(|transfer| transfer.id));
+        let standbys: BTreeSet<String> = sets.map(|set| format!("{}/{set}", standby::DIRECTORY)).collect();
         for (node, inventory) in nodes.iter().zip(inventories) {
             let Ok(inventory) = inventory.map_err(|described| listing.unreachable.push(described)) else { continue };
             listing.outdated.extend(inventory.is_none().then(|| node.name_any()));

@@ -1,7 +1,6 @@
 //! The controller of standby copies. It copies a claim's settings to its volume, places the copy, repeats the nodes'
-//! assignments, and records what they report. [`failover`] runs on every server, because the leader may be lost.
+//! assignments, and records what they report. [`crate::transfers`] makes use of the copies.
 
-pub mod failover;
 pub(crate) mod metric;
 mod placement;
 mod plan;
@@ -24,9 +23,11 @@ use kube::api::PostParams;
 use parking_lot::Mutex;
 use views::core::v1 as view;
 use volume_api::Inventory;
+use volume_api::operation::REMOVE;
 use volume_api::standby::{ANNOTATION, INTERVAL_ANNOTATION, PARAMETER, Place, STATE_ANNOTATION, State};
+use volume_api::transfer::Transfer;
+use volume_transfer::objects;
 use volume_transfer::standby::ask;
-use volume_transfer::{objects, relocate};
 
 use crate::deleted::{kubelet, plan::claim_name, plan::is_bound_to};
 use crate::plan::{is_on, is_ready};
@@ -75,6 +76,7 @@ struct Controller {
     known: Arc<Mutex<BTreeSet<String>>>,
     /// The Pods that have a claim, by namespace.
     pods: Mutex<HashMap<String, ListedPods>>,
+    verdicts: Mutex<placement::Verdicts>,
 }
 
 impl Drop for Controller {
@@ -87,12 +89,23 @@ pub(crate) fn state_of(volume: &PersistentVolume) -> Option<State> {
     serde_json::from_str(volume.annotations().get(STATE_ANNOTATION)?).ok()
 }
 
+/// The inner error stands for a damaged annotation.
+pub(crate) fn transfer_of(volume: &PersistentVolume) -> Option<Result<Transfer, String>> {
+    Some(Transfer::parse(volume.annotations().get(api::local_path::TRANSFER)?, &volume.name_any()))
+}
+
+/// Whether a transfer holds the volume or uses its standby copy, which must then stay as it is.
+fn is_in_transfer(volume: &PersistentVolume) -> bool {
+    let has_standby = |it: &Transfer| it.location.is_held() || it.set().is_some_and(|set| set != it.id);
+    transfer_of(volume).is_some_and(|transfer| transfer.as_ref().map_or(true, has_standby))
+}
+
 fn is_concerned(volume: &PersistentVolume) -> bool {
     volumes::is_local_path(volume)
         && [ANNOTATION, STATE_ANNOTATION].iter().any(|key| volume.annotations().contains_key(*key))
 }
 
-fn to_json(object: &impl serde::Serialize) -> Result<Value> {
+pub(crate) fn to_json(object: &impl serde::Serialize) -> Result<Value> {
     Ok(json::from_str(&json::to_string(object)?)?)
 }
 
@@ -108,6 +121,7 @@ pub(crate) fn start(context: &Arc<Context>) {
         queue: queue.clone(),
         known,
         pods: Mutex::default(),
+        verdicts: Mutex::default(),
     });
     let synced = Arc::clone(context);
     let ready = async move {
@@ -216,7 +230,7 @@ impl Controller {
         }
         // This comes first, so that the back-off of errors cannot delay the nodes' assignments.
         self.queue.add_after(key, POLL);
-        if relocate::is_under_way(view::PersistentVolume::of(&json)) {
+        if is_in_transfer(&volume) {
             Ok(())
         } else if volume.annotations().contains_key(ANNOTATION) {
             Box::pin(self.sync_set(&json)).await
@@ -265,7 +279,7 @@ impl Controller {
         }
         for node in [home, self.context.nodes.get("", &place.node)].into_iter().flatten() {
             anyhow::ensure!(is_ready(&node), "node {} is not Ready", node.name_any());
-            ask(&self.api, &node.name_any(), "remove", &Query::default().with("set", &place.set)).await?;
+            ask(&self.api, &node.name_any(), REMOVE, &Query::default().with("set", &place.set)).await?;
         }
         Ok(())
     }

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use json::Value;
 use views::core::v1::{Node, PersistentVolume, Pod};
 use volume_api::standby::{CopyStatus, MAX_DELAY_SECONDS, Phase, Place, State};
-use volume_transfer::standby::{is_out_of_service, state_of};
-use volume_transfer::{objects, relocate};
+use volume_transfer::objects;
+use volume_transfer::standby::state_of;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// A copy is rebuilt elsewhere when its node has not been Ready for this long. A reboot is often shorter.
@@ -62,20 +62,11 @@ pub struct Demand<'a> {
 }
 
 impl Demand<'_> {
-    /// Why a node is not to get, or keep, the copy. `unready_seconds` is how long it has not been Ready.
-    pub fn objection(&self, node: Node<'_>, unready_seconds: i64) -> Option<String> {
-        if node.metadata().name() == self.home.metadata().name() {
-            return Some("it has the volume".to_owned());
-        } else if is_out_of_service(node) || unready_seconds >= LOST_SECONDS {
-            return Some("it is not Ready".to_owned());
-        }
-        // The cluster's own taints pass, and a copy takes long to build.
-        let is_lasting = |key: &str| !key.starts_with("node.kubernetes.io/") && !key.starts_with("coxswain/");
-        let mut healthy = node.json().clone();
-        let taints = node.spec().taints().iter().filter(|taint| is_lasting(taint.key()));
-        healthy["spec"]["taints"] = taints.map(|taint| taint.json().clone()).collect::<Vec<_>>().into();
-        healthy["status"] = json::json!({"conditions": [{"type": "Ready", "status": "True"}]});
-        relocate::obstacle(Node::of(&healthy), &self.users)
+    /// Why a node is not to get, or keep, the copy, whatever the Pods need. `unready_seconds` is how long it has not
+    /// been Ready.
+    pub fn objection(&self, node: &volume_machine::Node, unready_seconds: i64) -> Option<&'static str> {
+        let is_lost = node.is_out_of_service || unready_seconds >= LOST_SECONDS;
+        if is_lost { Some("it is not Ready") } else { node.is_cordoned.then_some("it is cordoned") }
     }
 
     /// Nodes with a lower rank are better.
@@ -198,17 +189,12 @@ mod tests {
 
     #[test]
     fn a_copy_leaves_a_drained_or_lost_node_but_not_one_that_restarts() {
-        let (home, pod) = (node("home", json!({}), json!({})), json!({"metadata": {"name": "p"}}));
-        let demand = Demand { users: vec![Pod::of(&pod)], ..demand(&home, 3) };
-        let tainted = |key: &str| json!({"taints": [{"key": key, "effect": "NoSchedule"}]});
-        for (spec, unready_seconds, leaves) in [
-            (tainted("node.kubernetes.io/unreachable"), LOST_SECONDS - 1, false),
-            (json!({}), LOST_SECONDS, true),
-            (json!({"unschedulable": true}), 0, true),
-            (tainted("gpu"), 0, true),
-        ] {
-            let node = node("b", json!({}), spec);
-            assert_eq!(demand.objection(Node::of(&node), unready_seconds).is_some(), leaves, "{node}");
+        let home = node("home", json!({}), json!({}));
+        for (is_cordoned, unready_seconds, leaves) in
+            [(false, LOST_SECONDS - 1, false), (false, LOST_SECONDS, true), (true, 0, true)]
+        {
+            let node = volume_machine::Node { is_cordoned, ..Default::default() };
+            assert_eq!(demand(&home, 3).objection(&node, unready_seconds).is_some(), leaves, "{node:?}");
         }
     }
 

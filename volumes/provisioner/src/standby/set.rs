@@ -1,22 +1,26 @@
 //! Reconciles the volumes that share one standby copy. The state is written before the nodes are told, so a node never
 //! acts on a lease that a failover would not find.
 
+use std::sync::Arc;
+
 use anyhow::{Context as _, Result};
 use client::{EventType, volumes};
 use extension::Query;
 use json::Value;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt as _;
 use views::core::v1 as view;
+use volume_api::operation::{RECEIVE, SEND, STATUS};
 use volume_api::standby::{Lease, Mode, Phase, Place, Report, State};
 use volume_transfer::between::addresses;
+use volume_transfer::objects;
 use volume_transfer::standby::{ask, interval_of, mode_of, naming};
-use volume_transfer::{objects, relocate};
 
-use super::placement::unready_seconds;
+use super::placement::{Verdict, unready_seconds};
 use super::plan::{self, Demand, Observation};
-use super::{Controller, FAST_POLL, Key, POLL, REFRESH, metric, settings, state_of, to_json};
+use super::{Controller, FAST_POLL, Key, POLL, REFRESH, is_in_transfer, metric, settings, state_of, to_json};
 use crate::plan::is_ready;
+use crate::transfers;
 
 /// One volume of the set, as it was last read or written.
 struct Member {
@@ -57,13 +61,14 @@ impl Controller {
         if names[0] != volume.metadata().name() {
             self.queue.add(Key::Volume(names[0].to_owned()));
             return Ok(());
-        } else if views.iter().any(|volume| relocate::is_under_way(*volume)) {
-            return Ok(());
         }
         let mut members = Vec::new();
         for view in &views {
             let volume: PersistentVolume = client::FromJson::from_json(&view.json().to_string())?;
             members.push(Member { state: state_of(&volume).unwrap_or_default(), volume });
+        }
+        if members.iter().any(|member| is_in_transfer(&member.volume)) {
+            return Ok(());
         }
         // A volume that has moved away alone still names the set. The one whose name comes first keeps it, unless
         // the other's node is lost.
@@ -82,8 +87,8 @@ impl Controller {
         let home = self.home_of(&members[0].volume);
         let home = home.map(|node| to_json(&*node)).transpose()?;
         let home = home.as_ref().map(view::Node::of);
-        // Without the volume's node the copy may be all that is left, so it stays as it is.
-        if let Some(home) = home.filter(|home| home.is_ready()) {
+        // Without the volume's node or disk the copy may be all that is left, so it stays as it is.
+        if let Some(home) = home.filter(|home| home.is_ready() && members[0].state.disk_failed.is_none()) {
             let is_used =
                 |pod: &view::Pod<'_>| views.iter().any(|it| objects::uses(*pod, it.spec().claim_ref().name()));
             let demand = Demand {
@@ -118,16 +123,19 @@ impl Controller {
         let (home, now) = (demand.home.metadata().name(), jiff::Timestamp::now().as_second());
         let node_of = |place: &Place| self.context.nodes.get("", &place.node).filter(|_| place.node != home);
         place = place.filter(|place| node_of(place).is_some());
-        let objection = match place.as_ref().and_then(node_of) {
-            Some(node) => demand.objection(view::Node::of(&to_json(&*node)?), unready_seconds(&node, now)),
-            None => None,
+        let is_welcome = |node: &Arc<Node>| {
+            demand.objection(&transfers::view::node(node, now), unready_seconds(node, now)).is_none()
         };
-        let mut problem = None;
-        if place.is_none() || objection.is_some() {
+        let (mut problem, mut fit) = (None, None);
+        let verdict = match place.as_ref().and_then(node_of).filter(is_welcome) {
+            Some(node) => self.verdict(demand, view::Node::of(&to_json(&*node)?), &mut fit).await?,
+            None => Verdict::Never(String::new()),
+        };
+        if verdict != Verdict::Fits {
             let class = members[0].volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
             let class = self.context.storage_classes.get("", class.unwrap_or_default());
             let names: Vec<&str> = views.iter().map(|volume| volume.metadata().name()).collect();
-            match self.find_place(demand, &names, class.as_deref()).await? {
+            match self.find_place(demand, &names, class.as_deref(), matches!(verdict, Verdict::Crowded(_))).await? {
                 Ok(found) => place = Some(found),
                 Err(why) => problem = Some(why),
             }
@@ -135,6 +143,11 @@ impl Controller {
         let standby = place.as_ref().and_then(node_of).map(|node| to_json(&*node)).transpose()?;
         let stranded = self.stranded_claim(demand, views);
         let mut obstacle = standby.as_ref().and_then(|node| demand.obstacle(view::Node::of(node), stranded.as_deref()));
+        if let Some(node) = standby.as_ref().map(view::Node::of).filter(|_| obstacle.is_none())
+            && let Verdict::Crowded(why) | Verdict::Never(why) = self.verdict(demand, node, &mut fit).await?
+        {
+            obstacle = Some(format!("node {} cannot run its Pod: {why}", node.metadata().name()));
+        }
         if !demand.is_automatic && views.iter().any(|volume| mode_of(*volume) == Some(Mode::Automatic)) {
             obstacle =
                 obstacle.or_else(|| Some("another claim of its Pod does not ask for automatic failover".to_owned()));
@@ -198,7 +211,8 @@ impl Controller {
         let (standby, lease) = (view::Node::of(&standby), lease.as_ref());
         let assignment = Assignment { place: &place, home, standby, volumes: &volumes, interval, lease };
         let message = |error: anyhow::Error| client::error::message(&*error);
-        let sent = self.assign_source(&assignment).await.map_err(message);
+        let failure = self.assign_source(&assignment).await.map_err(message);
+        let sent = failure.clone().and_then(|failure| failure.map_or(Ok(()), Err));
         // The standby's node goes on renewing the old lease until the volume's node knows of the change.
         let is_known = sent.is_ok() || lease.is_some_and(|lease| lease.is_enforced);
         let report =
@@ -223,7 +237,12 @@ impl Controller {
             };
             plan::observe(state, name, &observation, interval, now);
             metric::record(volume, copied);
-            if let Some(lease) = state.lease.as_mut().filter(|_| sent.is_ok()) {
+            if let Ok(failure) = &failure {
+                state.disk_failed = failure.as_ref().and(state.disk_failed.or(Some(now)));
+                state.problem = failure.clone().or(state.problem.take());
+            }
+            // The standby's node counts the time without a renewal from its assignment.
+            if let Some(lease) = state.lease.as_mut().filter(|_| sent.is_ok() && report.is_ok()) {
                 lease.is_enforced = true;
                 // A failover was undone. The next pass issues another lease.
                 if copy.is_some_and(|copy| copy.is_revoked) {
@@ -234,20 +253,21 @@ impl Controller {
         Ok(())
     }
 
-    async fn assign_source(&self, it: &Assignment<'_>) -> Result<()> {
+    /// Returns [`Report::failure`].
+    async fn assign_source(&self, it: &Assignment<'_>) -> Result<Option<String>> {
         let home = it.home.filter(|home| home.is_ready()).context("the volume's node is not Ready")?;
         let query = naming(it.volumes).with("set", &it.place.set).with("reader", &it.place.node);
         let query = query.with("interval", &it.interval).with("hostname", &objects::hostname(home));
         let query = query.with("peer", &addresses(it.standby)?).with("lease", &it.lease.map_or("", |lease| &lease.id));
-        ask(&self.api, home.metadata().name(), "send", &query).await.map(drop)
+        ask(&self.api, home.metadata().name(), SEND, &query).await.map(|report| report.failure)
     }
 
     async fn assign_target(&self, it: &Assignment<'_>) -> Result<Report> {
         anyhow::ensure!(it.standby.is_ready(), "node {} is not Ready", it.place.node);
-        let Some(home) = it.home else { return ask(&self.api, &it.place.node, "status", &Query::default()).await };
+        let Some(home) = it.home else { return ask(&self.api, &it.place.node, STATUS, &Query::default()).await };
         let query = Query::default().with("set", &it.place.set).with("holder", &home.metadata().name());
         let query = query.with("peer", &addresses(home)?).with("lease", &it.lease.map_or("", |lease| &lease.id));
-        ask(&self.api, &it.place.node, "receive", &query).await
+        ask(&self.api, &it.place.node, RECEIVE, &query).await
     }
 
     /// Writes the states that have changed, and reports the changes on the claims.

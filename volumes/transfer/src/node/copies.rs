@@ -8,16 +8,19 @@ use std::fs;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use util::file::{Durability, Replace, Temporary, sync_parent};
 use volume_copy::{MOUNTS, Mirror};
 
-use super::{Host, ended};
+use super::Host;
 use crate::archive::{Inventory, Unpacker, read_volume};
 
 /// The directory in `storage/` for marks and incomplete copies.
 const WORK: &str = ".transfers";
+const PROBES: usize = 4;
+const PROBE_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
 pub struct Copies<'a> {
@@ -34,6 +37,25 @@ impl Copies<'_> {
 
     fn work(&self, suffix: &str) -> PathBuf {
         self.host.storage.join(WORK).join(format!("{}.{suffix}", self.volume))
+    }
+
+    /// Fails if the transfer has ended on this node.
+    pub fn check(&self) -> Result<()> {
+        self.host.memory.check(self.volume, self.id)
+    }
+
+    /// How the volume's disk has failed, if it has. A cached directory can still be read then, but not synced.
+    pub fn disk_failure(&self) -> Option<String> {
+        use nix::libc::{EIO, ENODEV, ENXIO, EROFS, EUCLEAN};
+        let mut failure = None;
+        // One failed call is no dead disk.
+        for _ in 0..PROBES {
+            std::thread::sleep(if failure.is_some() { PROBE_PAUSE } else { Duration::ZERO });
+            let error = fs::File::open(self.path()).and_then(|volume| volume.sync_data()).err()?;
+            [EIO, ENODEV, ENXIO, EROFS, EUCLEAN].contains(&error.raw_os_error()?).then_some(())?;
+            failure = Some(format!("the disk of {} has failed: {error}", self.path().display()));
+        }
+        failure
     }
 
     fn exists(&self) -> Result<bool> {
@@ -58,7 +80,7 @@ impl Copies<'_> {
 
     /// Makes the node's copy part of this transfer.
     pub fn mark(&self) -> Result<()> {
-        ended::check(self.volume, self.id)?;
+        self.check()?;
         let path = self.work("id");
         create_private(&self.host.storage.join(WORK))?;
         let replace = Replace::private(Temporary::Reused(self.work("id-new")), Durability::FileAndDirectory);
@@ -86,11 +108,6 @@ impl Copies<'_> {
         mirror.build(self.volume, &self.work("new"))
     }
 
-    /// Where a move keeps its mirror.
-    pub fn mirror_path(&self) -> PathBuf {
-        self.work("mirror")
-    }
-
     /// Fails unless the staged files have this [`Inventory::checksum`].
     pub fn verify(&self, name: &str, checksum: u64) -> Result<()> {
         let found = Inventory::of(&self.work("new"), name)?.checksum();
@@ -101,7 +118,7 @@ impl Copies<'_> {
     /// Puts the staged copy in place. Returns where an earlier one went.
     pub fn install(&self) -> Result<Option<PathBuf>> {
         ensure!(!self.is_mounted()?, "a Pod still has the volume mounted");
-        ended::check(self.volume, self.id)?;
+        self.check()?;
         // The rename replaces an empty directory in one step.
         let aside = if is_empty_directory(&self.path())? { None } else { self.move_aside()? };
         (self.host.fault_point)("volume moved aside");
@@ -125,16 +142,10 @@ impl Copies<'_> {
         if self.exists()? { Ok(()) } else { rename(&self.work("new").join(original), &self.path()) }
     }
 
-    /// Ends the transfer on the node whose copy stays. Fails if there is none, so that the other one stays.
-    pub fn keep(&self) -> Result<()> {
-        ensure!(self.exists()?, "{} does not exist", self.path().display());
-        self.clean()?;
-        self.unmark()
-    }
-
-    /// Ends a transfer that has no copy on another node. Puts the data back if [`Self::install`] was interrupted after
-    /// moving it aside.
-    pub fn keep_alone(&self) -> Result<()> {
+    /// Ends the transfer on the node whose copy stays. Puts the data back if [`Self::install`] was interrupted after
+    /// moving it aside. Unless `is_alone`, it fails if there is no copy, so that the caller keeps the other one.
+    pub fn keep(&self, is_alone: bool) -> Result<()> {
+        ensure!(is_alone || self.exists()?, "{} does not exist", self.path().display());
         self.clean()?;
         if self.is_marked()? {
             let (storage, suffix) = (&self.host.storage, format!("Z-{:.4}", self.id));
@@ -170,7 +181,7 @@ impl Copies<'_> {
         self.unmark().map(|()| aside)
     }
 
-    /// Removes incomplete copies.
+    /// Removes incomplete copies. Release 0.5 kept the mirror of a move here too.
     pub fn clean(&self) -> Result<()> {
         ["new", "old", "id-new", "mirror"]
             .iter()
@@ -251,6 +262,7 @@ mod tests {
             peer_tls: Box::new(|| anyhow::bail!("no TLS")),
             remove_tree: |path| if path.exists() { fs::remove_dir_all(path) } else { Ok(()) },
             fault_point: |_| (),
+            memory: std::sync::Arc::default(),
         }
     }
 
@@ -287,12 +299,12 @@ mod tests {
         let host = host(dir.path());
         let of = |id| Copies { host: &host, volume: "pvc-1", id };
         let content = || fs::read_to_string(host.storage.join("pvc-1/file")).ok();
-        assert!(of("a").keep().is_err());
+        assert!(of("a").keep(false).is_err());
         assert_eq!(receive(&host, "a", "first"), None);
         let aside = receive(&host, "b", "second").unwrap();
         assert_eq!(fs::read_to_string(aside.join("file")).unwrap(), "first");
         of("a").discard(false).unwrap();
-        of("b").keep().unwrap();
+        of("b").keep(false).unwrap();
         of("b").discard(false).unwrap();
         assert_eq!(content().as_deref(), Some("second"));
         of("c").mark().unwrap();
@@ -320,7 +332,7 @@ mod tests {
         receive(&host, "a", "first");
         let late = Copies { host: &host, volume: "pvc-1", id: "late" };
         fs::create_dir_all(late.work("new").join("pvc-1")).unwrap();
-        ended::record("pvc-1", "late");
+        host.memory.end("pvc-1", "late");
         assert!(late.mark().is_err() && late.install().is_err());
         assert_eq!(fs::read_to_string(host.storage.join("pvc-1/file")).unwrap(), "first");
     }

@@ -1,8 +1,7 @@
-//! A move that copies first: the target mirrors the volumes while Pods run, and gets the rest after the mark.
+//! The two ends of a mirror's connection, the last changes of a move, and the volumes that a mirror becomes.
 
 use std::io::{Read, Write as _};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
@@ -13,10 +12,10 @@ use volume_copy::{Feed, Head, Host as _, Mirror, SMALL_ROUND, Survey, Update};
 
 use super::copies::Copies;
 use super::instant::Node;
-use super::{Host, POLL, ended, space, standby};
+use super::{Host, POLL, space, standby};
 use crate::archive::{Entry, Inventory, pack};
 use crate::channel::{Channel, Receiver, Sender, in_thread};
-use crate::messages::{self, Changed, Mirrored, Trailer, Trailers};
+use crate::messages::{Changed, Promoted, Trailer, Trailers};
 
 /// If the app writes faster than the copy follows, it is stopped after this many rounds all the same.
 const MAX_ROUNDS: usize = 6;
@@ -85,7 +84,7 @@ pub(super) fn send_until_marked(feed: &mut Feed<'_>, node: &Node<'_>, id: &str) 
     };
     let mut rounds = 0;
     while !are_marked()? {
-        node.volumes.iter().try_for_each(|volume| ended::check(volume, id))?;
+        node.volumes.iter().try_for_each(|volume| node.host.memory.check(volume, id))?;
         let started = Instant::now();
         let Some(round) = feed.catch_up(node, &is_interrupted)? else { break };
         rounds += 1;
@@ -108,78 +107,40 @@ pub(super) fn send_until_marked(feed: &mut Feed<'_>, node: &Node<'_>, id: &str) 
         })?;
         Ok(Trailer { packed, inventory: Some(inventory.checksum().into()), instant: None })
     };
-    Ok(json!(Trailers { volumes: node.volumes.iter().map(describe).collect::<Result<_>>()? }))
+    Ok(json!(Trailers { id: id.to_owned(), volumes: node.volumes.iter().map(describe).collect::<Result<_>>()? }))
 }
 
-/// The target's part of a move. It starts from the standby copy of `set`, unless that is empty. `client` gets a message
-/// when little is left.
-pub(super) fn receive(all: &[Copies<'_>], set: &str, client: &Channel, source: &Channel) -> Result<Value> {
+/// Makes volumes of the copy of `set`. It can be repeated after an error.
+///
+/// If `is_exact`, the copy must have the last changes of this transfer, and equal the original.
+pub(super) fn promote(all: &[Copies<'_>], set: &str, is_exact: bool) -> Result<Value> {
     let Some(first) = all.first() else { bail!("no volume is named") };
-    first.clean()?;
-    // Without a readable standby copy, the move copies everything.
-    let borrowed = standby::borrow(first.host, set)?.filter(|it| matches!(Head::read(&it.dir), Ok(Some(_))));
-    let dir = borrowed.as_ref().map_or_else(|| first.mirror_path(), |it| it.dir.clone());
-    let progress = |bytes: u64| {
-        client.moved.store(bytes, Relaxed);
-        if ended::check(first.volume, first.id).is_err() {
-            source.abort();
-        }
-    };
-    let (mut mirror, mut has_reported, mut is_whole) = (Mirror::open(&dir)?, false, false);
-    let trailer = follow(first.host, &mut mirror, source, &progress, &mut |update| {
-        is_whole = matches!(update, Update::Whole(_));
-        if update == Update::CaughtUp && !std::mem::replace(&mut has_reported, true) {
-            client.send_blocking(&json!(Mirrored::default()))?;
-        }
-        Ok(())
-    })?;
-    let Trailers { volumes: trailers } = messages::parse(trailer)?;
-    ensure!(is_whole && trailers.len() == all.len(), "the source has sent an incomplete copy");
-    stage(all, &mirror)?;
-    match &borrowed {
-        Some(borrowed) => borrowed.mark_promoted(first.id)?,
-        None => (first.host.remove_tree)(&dir)?,
-    }
-    for (copies, Trailer { packed, inventory, .. }) in all.iter().zip(&trailers) {
-        ensure!(packed.changed == 0, "{} changed while being copied", crate::count(packed.changed, "file"));
-        copies.verify(copies.volume, inventory.unwrap_or_default())?;
-    }
-    install(all, trailers)
-}
-
-/// Makes volumes of the standby copy of `set`. It can be repeated after an error.
-pub(super) fn promote(all: &[Copies<'_>], set: &str) -> Result<Value> {
-    let Some(first) = all.first() else { bail!("no volume is named") };
-    let Some(borrowed) = standby::borrow(first.host, set)? else { bail!("no standby copy is named") };
+    first.check()?;
+    let borrowed = standby::Borrowed::acquire(first.host, set)?;
+    let finished = borrowed.finished().filter(|it| is_exact && it.id == first.id && it.volumes.len() == all.len());
+    ensure!(!is_exact || finished.is_some(), "the copy lacks the last changes");
     ensure!(Head::read(&borrowed.dir)?.is_some(), "the node has no whole standby copy");
-    let mirror = Mirror::open(&borrowed.dir)?;
-    let mut missing = Vec::new();
-    for copies in all {
-        if !copies.is_installed()? {
-            // An app without an attribute is better than none.
-            copies.stage_from(&mirror)?;
-            missing.push(*copies);
+    let (mirror, mut staged) = (Mirror::open(&borrowed.dir)?, Vec::new());
+    for (index, copies) in all.iter().enumerate() {
+        let Trailer { packed, inventory, .. } =
+            finished.as_ref().map(|it| it.volumes[index].clone()).unwrap_or_default();
+        let is_installed = copies.is_installed()?;
+        let lost = if is_installed { 0 } else { copies.stage_from(&mirror)? };
+        // In a failover, an app without an attribute is better than none.
+        if is_exact && !is_installed {
+            ensure!(lost == 0, "its file system does not take {}", crate::count(lost, "extended attribute"));
+            ensure!(packed.changed == 0, "{} changed while being copied", crate::count(packed.changed, "file"));
+            copies.verify(copies.volume, inventory.unwrap_or_default())?;
         }
+        staged.push((copies, is_installed, packed));
     }
     borrowed.mark_promoted(first.id)?;
-    install(&missing, missing.iter().map(|_| Trailer::default()).collect())
-}
-
-fn stage(all: &[Copies<'_>], mirror: &Mirror) -> Result<()> {
-    for copies in all {
-        let lost = copies.stage_from(mirror)?;
-        ensure!(lost == 0, "its file system does not take {}", crate::count(lost, "extended attribute"));
-    }
-    Ok(())
-}
-
-fn install(all: &[Copies<'_>], trailers: Vec<Trailer>) -> Result<Value> {
     let mut volumes = Vec::new();
-    for (copies, Trailer { packed, .. }) in all.iter().zip(trailers) {
+    for (copies, is_installed, packed) in staged {
         (copies.host.fault_point)("volume staged");
-        let aside = copies.install()?.map(|path| path.display().to_string());
+        let aside = if is_installed { None } else { copies.install()?.map(|path| path.display().to_string()) };
         (copies.host.fault_point)("volume installed");
         volumes.push(Changed { packed, aside, unreachable: None });
     }
-    Ok(json!(Mirrored { volumes, unreachable: None }))
+    Ok(json!(Promoted { volumes }))
 }

@@ -2,15 +2,14 @@
 //!
 //! | Operation | Further parameters | Effect |
 //! |---|---|---|
-//! | `inspect` | `measure` | Returns the volume's path, whether it exists, the usable space, and its size if asked |
+//! | `inspect` | `measure` | Returns the volume's path, whether it exists or its disk has failed, and sizes |
 //! | `read` | `instant`, `with` | Sends the volume, whether or not Pods use it |
 //! | `offer` | `reader`, `with` | Returns a ticket with which that node can `fetch` |
-//! | `fetch` | `ticket`, `instant`, `mirror` | As `read`, for a node. With `set` it is a [`standby`] request instead |
+//! | `fetch` | `ticket`, `instant` | As `read`, for a node. With `set` it is a [`standby`] request instead |
 //! | `mark` | `id` | Waits until no Pod has the volume mounted, and marks it |
 //! | `write` | `id`, `clone` | Receives a copy, verifies it and puts it in place |
 //! | `pull` | `id`, `clone`, `from`, `ticket` | As `write`, with a `fetch` from another node |
-//! | `mirror` | `id`, `with`, `from`, `ticket`, `set` | As `pull`, but from while Pods run until after `mark` |
-//! | `promote` | `id`, `with`, `set` | Makes volumes of a standby copy, and puts them in place |
+//! | `promote` | `id`, `with`, `set`, `exact` | Makes volumes of a standby copy or a mirror, and puts them in place |
 //! | `keep`, `discard` | `id`, `aside`, `alone` | End a transfer, whose later changes are then refused |
 //!
 //! With `instant`, the volume and those in the list `with` are sent as they were at one instant. Its value is `first`,
@@ -18,8 +17,8 @@
 //! a new one is to be such a copy of.
 
 mod copies;
-mod ended;
 mod instant;
+mod memory;
 mod mirror;
 mod peer;
 mod space;
@@ -35,12 +34,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use extension::{Query, Request};
 use json::{Value, json};
-use parking_lot::{Condvar, Mutex};
-use tokio::sync::Semaphore;
 pub use tokio_rustls::TlsConnector;
+use volume_api::operation::{DISCARD, FETCH, INSPECT, KEEP, MARK, OFFER, PROMOTE, PULL, READ, WRITE};
 use volume_copy::{Size, measure, mounted_by};
 
 use self::copies::Copies;
+pub use self::memory::Memory;
 use self::peer::Ticket;
 pub use self::peer::connect as connect_directly;
 pub use self::space::{DeletedVolumes, usable as usable_space};
@@ -52,15 +51,11 @@ use crate::messages::{self, Changed, Inspected, Offer, Trailer};
 const MAX_OPERATIONS: usize = 16;
 /// How long an operation waits for Pods to unmount the volume, or for an earlier operation on it to end.
 const WAIT: Duration = Duration::from_secs(120);
+const SLOT_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
 const MAX_ADDRESSES: usize = 4;
 /// How many volumes can share an instant.
 const MAX_VOLUMES: usize = 256;
-
-static SLOTS: Semaphore = Semaphore::const_new(MAX_OPERATIONS);
-/// The volumes that an operation is changing.
-static BUSY: Mutex<Vec<String>> = Mutex::new(Vec::new());
-static FREED: Condvar = Condvar::new();
 
 /// The node's Pods.
 pub trait Pods: Send + Sync {
@@ -84,46 +79,42 @@ pub struct Host {
     pub remove_tree: fn(&Path) -> io::Result<()>,
     /// Called at the points where tests kill the node.
     pub fault_point: fn(&'static str),
+    pub memory: Arc<Memory>,
 }
 
 /// Runs one operation for the user named `client`, and returns its final message.
 pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Channel>) -> Result<Value> {
-    if request.route == "fetch" && !request.query.text("set").is_empty() {
-        return standby::serve(host, &request.query, client, channel).await;
+    let (route, query, memory) = (&*request.route, &request.query, Arc::clone(&host.memory));
+    if route == FETCH && !query.text("set").is_empty() {
+        return standby::serve(host, query, client, channel).await;
     }
-    let (volume, id, volumes) = (request.query.text("volume"), request.query.text("id"), volumes_of(&request.query)?);
+    let (volume, id, volumes) = (query.text("volume"), query.text("id"), volumes_of(query)?);
     // Any node can get this far with a fetch, so that is checked before it takes a slot.
-    let is_allowed =
-        request.route != "fetch" || Ticket::redeem(request.query.text("ticket"), &volumes.join(","), client);
+    let is_allowed = route != FETCH || Ticket::redeem(&memory, query.text("ticket"), volume, client);
     ensure!(is_allowed, "{client} has no valid ticket for volume {volume}");
-    let is_for_mirror = request.route == "fetch" && !request.query.text("mirror").is_empty();
-    let takes_several = is_for_mirror || ["read", "offer", "mirror", "promote"].contains(&&*request.route);
-    ensure!(takes_several || volumes.len() == 1, "{} takes only one volume", request.route);
-    let original = request.query.text("clone");
+    ensure!([READ, PROMOTE].contains(&route) || volumes.len() == 1, "{route} takes only one volume");
+    let original = query.text("clone");
     ensure!(original.is_empty() || crate::is_volume_name(original), "{original:?} is not the name of a volume");
-    let is_change = ["mark", "write", "pull", "mirror", "promote", "keep", "discard"].contains(&&*request.route);
-    ensure!(!is_change || uuid::Uuid::try_parse(id).is_ok(), "{id:?} is not the ID of a transfer");
-    let Ok(slot) = SLOTS.try_acquire() else { bail!("the node is busy with {MAX_OPERATIONS} other transfers") };
-    if !["inspect", "keep"].contains(&&*request.route) {
-        tracing::info!(operation = request.route, volume, client, "volume transfer");
+    let is_change = [MARK, WRITE, PULL, PROMOTE, KEEP, DISCARD].contains(&route);
+    ensure!(!is_change || standby::checked(id).is_ok(), "{id:?} is not the ID of a transfer");
+    // It waits, because each server may ask about all volumes of a node at once.
+    let slot = tokio::time::timeout(SLOT_TIMEOUT, Arc::clone(&memory.slots).acquire_owned()).await;
+    let Ok(Ok(slot)) = slot else { bail!("the node is busy with {MAX_OPERATIONS} other transfers") };
+    if ![INSPECT, KEEP].contains(&route) {
+        tracing::info!(operation = route, volume, client, "volume transfer");
     }
     // Before waiting for the volume's lock, so that an operation of this transfer gives it up.
-    if ["keep", "discard"].contains(&&*request.route) {
-        ended::record(volume, id);
+    if [KEEP, DISCARD].contains(&route) {
+        memory.end(volume, id);
     }
-    let reads_from_client = request.route == "write";
-    let mut source = Arc::clone(channel);
-    if request.route == "offer" {
-        let ticket = Ticket::issue(&volumes.join(","), request.query.text("reader"));
+    let (reads_from_client, mut source) = (route == WRITE, Arc::clone(channel));
+    if route == OFFER {
+        let ticket = Ticket::issue(&memory, volume, query.text("reader"));
         channel.send(&json!(Offer { ticket: ticket.0.clone() })).await?;
         channel.closed().await;
         return Ok(json!({}));
-    } else if is_for_mirror {
-        let id = request.query.text("mirror").to_owned();
-        let work: mirror::Work = Box::new(move |feed, node| mirror::send_until_marked(feed, node, &id));
-        return mirror::feed(host, volumes, channel, work).await;
-    } else if ["pull", "mirror"].contains(&&*request.route) {
-        match connect(&host, &request).await {
+    } else if route == PULL {
+        match connect(&host, query).await {
             Ok(peer) => source = peer,
             Err(error) => {
                 return Ok(json!(Changed { unreachable: Some(client::error::message(&*error)), ..Changed::default() }));
@@ -132,14 +123,13 @@ pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Cha
     }
     let (own, input) = (Arc::clone(channel), Arc::clone(&source));
     let work = in_thread(Box::new(move || {
-        let _slot = slot;
-        let (id, set) = (request.query.text("id"), request.query.text("set"));
-        let all: Vec<Copies<'_>> = volumes.iter().map(|volume| Copies { host: &host, volume, id }).collect();
-        let _lock = is_change.then(|| Lock::acquire(&volumes)).transpose()?;
+        let (_slot, query) = (slot, &request.query);
+        let all: Vec<_> = volumes.iter().map(|volume| Copies { host: &host, volume, id: query.text("id") }).collect();
+        let _lock = is_change.then(|| memory.lock(&volumes)).transpose()?;
         let outcome = match &*request.route {
-            "mirror" => mirror::receive(&all, set, &own, &input),
-            "promote" => mirror::promote(&all, set),
-            _ => return run(&all[0], &request, &own, &input),
+            PROMOTE => mirror::promote(&all, query.text("set"), query.text("exact") == "true"),
+            WRITE | PULL => receive(&all[0], query.text("clone"), &own, &input),
+            _ => return run(&all[0], &request, &own),
         };
         let cleaned = all.iter().try_for_each(Copies::clean);
         outcome.and_then(|message| cleaned.map(|()| message))
@@ -150,6 +140,15 @@ pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Cha
     // The thread holds the volume's lock for as long as it reads from the source.
     let _abort = (!Arc::ptr_eq(&source, channel)).then(|| task::defer(|| source.abort()));
     channel.while_open(work).await
+}
+
+/// Why the node cannot send a volume: its disk has failed, or lacks it. Blocks.
+pub fn loss_of(host: &Host, volume: &str) -> Result<Option<String>> {
+    let copies = Copies { host, volume, id: "" };
+    match copies.disk_failure() {
+        None if !util::fs::exists(copies.path())? => Ok(Some(format!("{} does not exist", copies.path().display()))),
+        failure => Ok(failure),
+    }
 }
 
 /// The parameter `volume`, and those in the list `with`.
@@ -170,59 +169,58 @@ pub fn addresses_of(list: &str) -> Result<Vec<SocketAddr>> {
     addresses.collect::<Result<_, _>>().with_context(|| format!("{list:?} is not a list of addresses"))
 }
 
-async fn connect(host: &Host, Request { route, query, .. }: &Request) -> Result<Arc<Channel>> {
+async fn connect(host: &Host, query: &Query) -> Result<Arc<Channel>> {
     let addresses = addresses_of(query.text("from"))?;
     let fetch = Query::default().with("volume", &query.text("volume")).with("ticket", &query.text("ticket"));
     let fetch = match query.text("clone") {
-        "" if route == "mirror" => fetch.with("with", &query.text("with")).with("mirror", &query.text("id")),
         "" => fetch,
         original => fetch.with("volume", &original).with("instant", &"required"),
     };
-    peer::connect(&(host.peer_tls)()?, &addresses, "fetch", &fetch).await
+    peer::connect(&(host.peer_tls)()?, &addresses, FETCH, &fetch).await
 }
 
-/// `channel` is the client's, and `input` the one that a copy arrives on.
-fn run(copies: &Copies<'_>, request: &Request, channel: &Channel, input: &Channel) -> Result<Value> {
+fn run(copies: &Copies<'_>, request: &Request, channel: &Channel) -> Result<Value> {
     let (storage, has) = (&copies.host.storage, |flag: &str| request.query.text(flag) == "true");
     match &*request.route {
-        "inspect" => {
+        INSPECT => {
+            let (path, failure) = (copies.path().display().to_string(), copies.disk_failure());
+            let found = Inspected { path, failure, clones: true, hands_over: true, ..Inspected::default() };
+            if found.failure.is_some() {
+                return Ok(json!(found));
+            }
             let exists = util::fs::exists(copies.path())?;
             let measured = (exists && has("measure")).then(|| measure(storage, copies.volume)).transpose()?;
             let Size { bytes, entries } = measured.unwrap_or_default();
-            let (path, free) = (copies.path().display().to_string(), space::usable(copies.host)?);
-            let pods = mounted_by(&copies.host.pods, copies.volume)?;
-            Ok(json!(Inspected { path, exists, bytes, entries, free, pods, clones: true, mirrors: true }))
+            let (free, pods) = (space::usable(copies.host)?, mounted_by(&copies.host.pods, copies.volume)?);
+            Ok(json!(Inspected { exists, bytes, entries, free, pods, ..found }))
         }
-        "read" | "fetch" if !request.query.text("instant").is_empty() => {
+        READ | FETCH if !request.query.text("instant").is_empty() => {
             instant::send(copies.host, &request.query, channel)
         }
-        "read" | "fetch" => send(copies, channel),
-        "mark" => {
+        READ | FETCH => send(copies, channel),
+        MARK => {
             let deadline = Instant::now() + WAIT;
             while copies.is_mounted()? {
-                ended::check(copies.volume, copies.id)?;
+                copies.check()?;
                 ensure!(Instant::now() < deadline, "a Pod still has the volume mounted");
                 std::thread::sleep(POLL);
             }
-            copies.mark().map(|()| json!({}))
+            copies.mark()?;
+            standby::send_only(copies.host, copies.volume, copies.id);
+            Ok(json!({}))
         }
-        "write" | "pull" => {
-            let outcome = receive(copies, request.query.text("clone"), channel, input);
-            let cleaned = copies.clean();
-            outcome.and_then(|message| cleaned.map(|()| message))
+        KEEP => {
+            copies.keep(has("alone"))?;
+            standby::end_transfer(copies.host, copies.id, true).map(|()| json!({}))
         }
-        "keep" => {
-            if has("alone") { copies.keep_alone() } else { copies.keep() }?;
-            standby::remove_promoted(copies.host, copies.id).map(|()| json!({}))
-        }
-        "discard" => {
+        DISCARD => {
             (copies.host.fault_point)("volume discarding");
             let aside = match copies.discard(has("aside"))? {
                 None if has("earlier") => copies.last_aside()?,
                 aside => aside,
             };
-            let aside = aside.map(|path| path.display().to_string());
-            Ok(json!(Changed { aside, ..Changed::default() }))
+            standby::end_transfer(copies.host, copies.id, false)?;
+            Ok(json!(Changed { aside: aside.map(|path| path.display().to_string()), ..Changed::default() }))
         }
         other => bail!("this node does not know the operation {other:?}; upgrade cox on it"),
     }
@@ -246,7 +244,7 @@ fn send(copies: &Copies<'_>, channel: &Channel) -> Result<Value> {
 fn receive(copies: &Copies<'_>, original: &str, channel: &Channel, input: &Channel) -> Result<Value> {
     let progress = |bytes: u64| {
         channel.moved.store(bytes, Relaxed);
-        if ended::check(copies.volume, copies.id).is_err() {
+        if copies.check().is_err() {
             input.abort();
         }
     };
@@ -269,24 +267,4 @@ fn receive(copies: &Copies<'_>, original: &str, channel: &Channel, input: &Chann
     let aside = copies.install()?.map(|path| path.display().to_string());
     (copies.host.fault_point)("volume installed");
     Ok(json!(Changed { packed, aside, unreachable: None }))
-}
-
-/// Admits one operation that changes a volume.
-struct Lock<'a>(&'a [String]);
-
-impl<'a> Lock<'a> {
-    fn acquire(volumes: &'a [String]) -> Result<Self> {
-        let mut busy = BUSY.lock();
-        let waited = FREED.wait_while_for(&mut busy, |busy| busy.iter().any(|other| volumes.contains(other)), WAIT);
-        ensure!(!waited.timed_out(), "another transfer of volume {} is still running", volumes.join(" or "));
-        busy.extend_from_slice(volumes);
-        Ok(Self(volumes))
-    }
-}
-
-impl Drop for Lock<'_> {
-    fn drop(&mut self) {
-        BUSY.lock().retain(|other| !self.0.contains(other));
-        FREED.notify_all();
-    }
 }

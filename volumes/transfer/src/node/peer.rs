@@ -10,12 +10,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use extension::Query;
 use futures::future::select_ok;
-use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::Memory;
 use crate::archive::BUFFER;
 use crate::channel::{Channel, PROTOCOL};
 
@@ -24,36 +24,34 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const FALLBACK_DELAY: Duration = Duration::from_millis(200);
 const MAX_RESPONSE_HEAD: usize = 8 << 10;
 
-struct Grant {
+pub(super) struct Grant {
     ticket: String,
     volume: String,
     user: String,
 }
 
-static GRANTS: Mutex<Vec<Grant>> = Mutex::new(Vec::new());
-
 /// A permission to fetch a volume. Dropping it revokes it.
-pub struct Ticket(pub String);
+pub struct Ticket<'a>(pub String, &'a Memory);
 
-impl Ticket {
-    pub fn issue(volume: &str, node: &str) -> Self {
+impl<'a> Ticket<'a> {
+    pub fn issue(memory: &'a Memory, volume: &str, node: &str) -> Self {
         let ticket = uuid::Uuid::new_v4().to_string();
         let user = format!("system:node:{node}");
-        GRANTS.lock().push(Grant { ticket: ticket.clone(), volume: volume.to_owned(), user });
-        Self(ticket)
+        memory.grants.lock().push(Grant { ticket: ticket.clone(), volume: volume.to_owned(), user });
+        Self(ticket, memory)
     }
 
     /// Uses up a ticket. Returns whether it was issued for this user and volume.
-    pub fn redeem(ticket: &str, volume: &str, user: &str) -> bool {
-        let mut grants = GRANTS.lock();
+    pub fn redeem(memory: &Memory, ticket: &str, volume: &str, user: &str) -> bool {
+        let mut grants = memory.grants.lock();
         let found = grants.iter().position(|it| it.user == user && it.volume == volume && it.ticket == ticket);
         found.map(|position| grants.swap_remove(position)).is_some()
     }
 }
 
-impl Drop for Ticket {
+impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        GRANTS.lock().retain(|grant| grant.ticket != self.0);
+        self.1.grants.lock().retain(|grant| grant.ticket != self.0);
     }
 }
 
@@ -77,7 +75,8 @@ pub async fn connect(
         // TLS reads only a few kilobytes at a time.
         let mut stream = tls.connect(ServerName::from(address.ip()), BufReader::with_capacity(BUFFER, stream)).await?;
         let upgrade = format!("Host: {address}\r\nConnection: Upgrade\r\nUpgrade: {PROTOCOL}\r\nContent-Length: 0");
-        let request = format!("POST /transfer/{operation}?{query} HTTP/1.1\r\n{upgrade}\r\n\r\n");
+        let path = extension::routes::of_operation(operation);
+        let request = format!("POST {path}?{query} HTTP/1.1\r\n{upgrade}\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;
         let mut head = Vec::new();
@@ -97,13 +96,14 @@ mod tests {
 
     #[test]
     fn a_ticket_is_good_once_for_one_volume_and_node() {
-        let ticket = Ticket::issue("pvc-1", "b");
-        assert!(!Ticket::redeem("", "pvc-1", "system:node:b"));
-        assert!(!Ticket::redeem(&ticket.0, "pvc-2", "system:node:b"));
-        assert!(!Ticket::redeem(&ticket.0, "pvc-1", "system:node:c"));
-        assert!(Ticket::redeem(&ticket.0, "pvc-1", "system:node:b"));
-        assert!(!Ticket::redeem(&ticket.0, "pvc-1", "system:node:b"));
-        let revoked = Ticket::issue("pvc-1", "b").0.clone();
-        assert!(!Ticket::redeem(&revoked, "pvc-1", "system:node:b"));
+        let memory = &Memory::default();
+        let ticket = Ticket::issue(memory, "pvc-1", "b");
+        assert!(!Ticket::redeem(memory, "", "pvc-1", "system:node:b"));
+        assert!(!Ticket::redeem(memory, &ticket.0, "pvc-2", "system:node:b"));
+        assert!(!Ticket::redeem(memory, &ticket.0, "pvc-1", "system:node:c"));
+        assert!(Ticket::redeem(memory, &ticket.0, "pvc-1", "system:node:b"));
+        assert!(!Ticket::redeem(memory, &ticket.0, "pvc-1", "system:node:b"));
+        let revoked = Ticket::issue(memory, "pvc-1", "b").0.clone();
+        assert!(!Ticket::redeem(memory, &revoked, "pvc-1", "system:node:b"));
     }
 }

@@ -221,10 +221,11 @@ impl Data<'_> {
 
     /// Each entry is validated and written again, so that a node can add nothing but these volumes to the backup.
     fn read(&self, node: &str, names: &[String], query: Query, sink: &mut dyn Sink) -> Result<Trailer> {
-        let trailer = self.download(node, "read", &query.with("volume", &names[0]), &mut |input| {
-            ensure!(read_volumes(input, names, sink)? == names.len(), "the node sent only some of the volumes");
-            Ok(())
-        });
+        let trailer =
+            self.download(node, volume_api::operation::READ, &query.with("volume", &names[0]), &mut |input| {
+                ensure!(read_volumes(input, names, sink)? == names.len(), "the node sent only some of the volumes");
+                Ok(())
+            });
         messages::parse(trailer?).with_context(|| format!("node {node}"))
     }
 }

@@ -1,12 +1,13 @@
-//! A node's part in standby copies. The controller repeats its assignments, so they are kept only in memory, and the
-//! nodes carry on by themselves while the servers are away.
+//! A node's part in standby copies and in the mirrors of moves. The servers repeat their assignments, so they
+//! are kept only in memory, and the nodes carry on by themselves while the servers are away.
 
 mod source;
 mod target;
 
-pub use self::source::{Source, assign_source};
+pub(super) use self::source::{Assigned, send_only};
+pub use self::source::{Pace, Source, assign_source, count_sources};
+pub(super) use self::target::{Borrowed, Progress};
 pub use self::target::{Target, assign_target, revoke, statuses};
-pub(super) use self::target::{borrow, remove_promoted};
 
 use std::sync::Arc;
 
@@ -31,8 +32,15 @@ pub(super) async fn serve(host: Host, query: &Query, client: &str, channel: &Arc
 
 /// Stops sending and receiving a set, and removes its copy. Blocks.
 pub fn remove(host: &Host, set: &str) -> Result<()> {
-    source::remove(checked(set)?);
+    source::remove(host, checked(set)?);
     target::remove(host, set)
+}
+
+/// Ends the node's part in the mirror of the transfer with this ID. A standby copy that the transfer has used stays,
+/// unless `is_kept`: its files are the volumes' then. Blocks.
+pub(super) fn end_transfer(host: &Host, id: &str, is_kept: bool) -> Result<()> {
+    source::end(host, id);
+    target::end(host, id, is_kept)
 }
 
 /// The ID of a set or lease, which is also the name of a directory.

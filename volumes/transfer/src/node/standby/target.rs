@@ -1,4 +1,4 @@
-//! Keeps the standby copies in `storage/.standby/SET/`, and renews the leases of their volumes' nodes.
+//! Keeps standby copies and the mirrors of moves in `storage/.standby/SET/`, and renews the leases of their sources.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,21 +10,23 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use extension::Query;
-use parking_lot::{Condvar, Mutex};
+use json::Value;
 use util::file::{Durability, Replace, Temporary, sync_parent};
+use volume_api::operation::FETCH;
 use volume_api::standby::{CopyStatus, DIRECTORY};
-use volume_copy::{Head, Mirror, Update};
+use volume_copy::{Head, Mirror, SMALL_ROUND, Update};
 
 use super::{MAX_SETS, checked, user_of};
 use crate::channel::{Channel, in_thread};
-use crate::node::{Host, WAIT, ended, mirror, peer};
+use crate::messages::{self, Trailers};
+use crate::node::{Host, Memory, WAIT, mirror, peer};
 
 /// In a copy's directory: the ID of the lease that this node renews and its holder, and the ID of the transfer that
 /// has made volumes of the copy.
 const LEASE: &str = "lease";
 const PROMOTED: &str = "promoted";
 const FIRST_RETRY: Duration = Duration::from_secs(1);
-/// A session starts by reading both copies, so the wait after one that achieved nothing is ten times its length.
+/// A session starts by reading both copies, so the wait after several that have failed grows to ten times their length.
 const RETRY_FACTOR: u32 = 10;
 const MAX_RETRY: Duration = Duration::from_secs(600);
 const MAX_ERROR_CHARS: usize = 500;
@@ -37,11 +39,13 @@ pub struct Target {
     pub addresses: Vec<SocketAddr>,
     /// The ID of that node's lease.
     pub lease: Option<String>,
+    /// The ID of the transfer that asks for the copy. It leaves the lease as it is.
+    pub transfer: Option<String>,
 }
 
 /// What is known of a set beyond its files.
 #[derive(Default)]
-struct Progress {
+pub(in crate::node) struct Progress {
     /// `None` until the controller has repeated it after a restart.
     target: Option<Target>,
     task: Option<tokio::task::AbortHandle>,
@@ -53,7 +57,12 @@ struct Progress {
     /// The last instant of the copy. For idle volumes it is later than the one on the disk.
     verified: Option<Instant>,
     error: Option<String>,
+    is_cut_off: bool,
     renewed: Option<Instant>,
+    received: u64,
+    is_caught_up: bool,
+    /// Set when a transfer has sent its last changes. No session starts until that has ended.
+    finished: Option<Arc<Trailers>>,
 }
 
 impl Progress {
@@ -63,27 +72,40 @@ impl Progress {
     }
 }
 
-static SETS: Mutex<BTreeMap<String, Progress>> = Mutex::new(BTreeMap::new());
-static CLOSED: Condvar = Condvar::new();
-/// Orders the changes of lease files.
-static LEASES: Mutex<()> = Mutex::new(());
-
 fn dir_of(host: &Host, set: &str) -> PathBuf {
     host.storage.join(DIRECTORY).join(set)
 }
 
-fn update(set: &str, change: impl FnOnce(&mut Progress)) {
-    SETS.lock().get_mut(set).map(change);
+fn update(host: &Host, set: &str, change: impl FnOnce(&mut Progress)) {
+    host.memory.sets.lock().get_mut(set).map(change);
 }
 
 /// Has this node keep a copy of the set up to date. It blocks, and needs a runtime.
-pub fn assign_target(host: Host, set: &str, target: Target) -> Result<()> {
-    let dir = dir_of(&host, checked(set)?);
-    record_lease(&dir, set, &target).with_context(|| format!("write {}", dir.join(LEASE).display()))?;
-    let mut sets = SETS.lock();
+pub fn assign_target(host: Host, set: &str, mut target: Target) -> Result<()> {
+    let (dir, memory) = (dir_of(&host, checked(set)?), Arc::clone(&host.memory));
+    // A late assignment must not bring back the mirror of a transfer that has ended.
+    let _ordered = memory.leases.lock();
+    target.transfer.as_ref().map_or(Ok(()), |id| memory.check("", id))?;
+    if target.transfer.is_none() {
+        record_lease(&host, set, &target).with_context(|| format!("write {}", dir.join(LEASE).display()))?;
+    }
+    let mut sets = memory.sets.lock();
     ensure!(sets.len() < MAX_SETS || sets.contains_key(set), "the node already has {MAX_SETS} standby copies");
     let progress = sets.entry(set.to_owned()).or_default();
-    if progress.target.as_ref().is_none_or(|known| known.addresses != target.addresses) {
+    let known = progress.target.take();
+    let is_new_transfer = target.transfer.is_some() && known.as_ref().is_none_or(|it| it.transfer != target.transfer);
+    if target.transfer.is_some() {
+        target.lease = known.as_ref().and_then(|known| known.lease.clone());
+    } else if known.as_ref().is_none_or(|known| known.lease != target.lease) {
+        // The holder has just started its lease.
+        progress.renewed = Some(Instant::now());
+    }
+    progress.finished.take_if(|finished| Some(&finished.id) != target.transfer.as_ref());
+    if is_new_transfer {
+        (progress.error, progress.is_cut_off) = (None, false);
+    }
+    // A transfer does not wait for the next attempt of a standby that has failed.
+    if known.is_none_or(|known| known.addresses != target.addresses) || is_new_transfer && !progress.is_open {
         progress.stop();
         let task = task::spawn(keep_following(Arc::new(host), set.to_owned(), target.addresses.clone()));
         progress.task = Some(task.abort_handle());
@@ -92,10 +114,9 @@ pub fn assign_target(host: Host, set: &str, target: Target) -> Result<()> {
     Ok(())
 }
 
-fn record_lease(dir: &Path, set: &str, target: &Target) -> Result<()> {
-    let _ordered = LEASES.lock();
-    let lease = target.lease.as_deref().filter(|lease| ended::check(set, lease).is_ok());
-    let Some(lease) = lease else { return remove_lease(dir) };
+fn record_lease(host: &Host, set: &str, target: &Target) -> Result<()> {
+    let (dir, lease) = (&dir_of(host, set), target.lease.as_deref());
+    let Some(lease) = lease.filter(|lease| host.memory.check(set, lease).is_ok()) else { return remove_lease(dir) };
     let text = format!("{} {}", checked(lease)?, user_of(&target.holder));
     if fs::read_to_string(dir.join(LEASE)).is_ok_and(|known| known == text) {
         return Ok(());
@@ -119,8 +140,8 @@ fn write(path: &Path, text: &str) -> Result<()> {
 
 /// When this returns, the node renews no lease of the set, and a late assignment cannot bring `lease` back. Blocks.
 pub fn revoke(host: &Host, set: &str, lease: &str) -> Result<()> {
-    let _ordered = LEASES.lock();
-    ended::record(checked(set)?, checked(lease)?);
+    let _ordered = host.memory.leases.lock();
+    host.memory.end(checked(set)?, checked(lease)?);
     remove_lease(&dir_of(host, set))
 }
 
@@ -129,25 +150,28 @@ pub(super) async fn renew(host: &Host, set: &str, lease: &str, client: &str) -> 
     let granted = tokio::fs::read_to_string(dir_of(host, set).join(LEASE)).await;
     let granted = util::fs::optional(granted).context("read the lease")?;
     ensure!(granted.is_some_and(|granted| granted == format!("{lease} {client}")), "{client} does not hold the lease");
-    update(set, |progress| progress.renewed = Some(Instant::now()));
+    update(host, set, |progress| progress.renewed = Some(Instant::now()));
     Ok(())
 }
 
 async fn keep_following(host: Arc<Host>, set: String, addresses: Vec<SocketAddr>) {
-    let verified = || SETS.lock().get(&set).and_then(|progress| progress.verified);
-    let report = |error: &anyhow::Error| update(&set, |it| it.error = Some(client::error::message(&**error)));
+    let read = |of: fn(&Progress) -> Option<Instant>| host.memory.sets.lock().get(&set).and_then(of);
+    let report = |error: &anyhow::Error, is_cut_off: bool| {
+        update(&host, &set, |it| (it.error, it.is_cut_off) = (Some(client::error::message(&**error)), is_cut_off));
+    };
+    let mut failures = 0;
     loop {
-        let (mut wait, before) = (FIRST_RETRY, verified());
-        let is_free = SETS.lock().get(&set).is_some_and(|progress| progress.borrowers == 0);
-        if is_free && let Ok(channel) = connect(&host, &set, &addresses).await.inspect_err(report) {
+        let (mut wait, before) = (FIRST_RETRY, read(|it| it.verified));
+        let is_free = host.memory.sets.lock().get(&set).is_some_and(|it| it.borrowers == 0 && it.finished.is_none());
+        if is_free && let Ok(channel) = connect(&host, &set, &addresses).await.inspect_err(|it| report(it, true)) {
             let started = Instant::now();
             // A session also ends when either node gets another assignment. If that lasts, the next attempt says why.
             let error = follow(Arc::clone(&host), set.clone(), channel).await.err();
             if let Some(error) = error.filter(|error| !error.downcast_ref().is_some_and(crate::channel::is_lost)) {
-                report(&error);
-                if verified() == before {
-                    wait = (started.elapsed() * RETRY_FACTOR).clamp(FIRST_RETRY, MAX_RETRY);
-                }
+                report(&error, false);
+                failures = if read(|it| it.verified) == before { failures + 1 } else { 1 };
+                wait =
+                    (started.elapsed().max(FIRST_RETRY / 2) * (failures - 1).min(RETRY_FACTOR)).clamp(wait, MAX_RETRY);
             }
         }
         tokio::time::sleep(wait).await;
@@ -155,7 +179,7 @@ async fn keep_following(host: Arc<Host>, set: String, addresses: Vec<SocketAddr>
 }
 
 async fn connect(host: &Host, set: &str, addresses: &[SocketAddr]) -> Result<Arc<Channel>> {
-    let connected = peer::connect(&(host.peer_tls)()?, addresses, "fetch", &Query::default().with("set", &set)).await;
+    let connected = peer::connect(&(host.peer_tls)()?, addresses, FETCH, &Query::default().with("set", &set)).await;
     connected.context("reach the volume's node")
 }
 
@@ -163,53 +187,75 @@ async fn follow(host: Arc<Host>, set: String, channel: Arc<Channel>) -> Result<(
     let own = Arc::clone(&channel);
     let _abort = task::defer(|| own.abort());
     let work = in_thread(Box::new(move || {
+        let (host, set) = (&*host, &*set);
         let _open = {
-            let mut sets = SETS.lock();
-            let free = sets.get_mut(&set).filter(|it| !it.is_open && it.borrowers == 0 && it.target.is_some());
+            let mut sets = host.memory.sets.lock();
+            let free = sets.get_mut(set).filter(|it| !it.is_open && it.borrowers == 0 && it.target.is_some());
             let progress = free.context("the copy is in use")?;
             (progress.is_open, progress.session) = (true, Arc::downgrade(&channel));
-            task::defer(|| close(&set))
+            progress.error.take_if(|_| std::mem::take(&mut progress.is_cut_off));
+            task::defer(|| close(host, set))
         };
-        let mut mirror = Mirror::open(&dir_of(&host, &set))?;
-        mirror::follow(&host, &mut mirror, &channel, &|_| (), &mut |outcome| {
-            update(&set, |progress| match outcome {
+        let on_data = |bytes: u64| {
+            update(host, set, |progress| {
+                progress.received = bytes;
+                // A first copy that has resumed is not in error. A standby's error stays until an update works.
+                progress.error.take_if(|_| bytes > SMALL_ROUND && progress.verified.is_none());
+            });
+        };
+        let (dir, mut is_whole) = (dir_of(host, set), false);
+        let trailer = mirror::follow(host, &mut Mirror::open(&dir)?, &channel, &on_data, &mut |outcome| {
+            is_whole = matches!(outcome, Update::Whole(_));
+            update(host, set, |progress| match outcome {
                 Update::Whole(time) => {
                     progress.verified = Instant::now().checked_sub(time.elapsed().unwrap_or_default());
                     progress.error = None;
                 }
                 Update::Failed(why) => progress.error = Some(why),
-                Update::CaughtUp => {}
+                Update::CaughtUp => (progress.is_caught_up, progress.error) = (true, None),
             });
             Ok(())
-        })
+        });
+        // An update that has failed gives its disk space back.
+        let trailers: Trailers = messages::parse(trailer.inspect_err(|_| drop(Mirror::open(&dir)))?)?;
+        ensure!(is_whole, "the source has sent an incomplete copy");
+        update(host, set, |it| it.finished = host.memory.check("", &trailers.id).ok().map(|()| Arc::new(trailers)));
+        Ok(Value::Null)
     }));
     work.await.map(drop)
 }
 
-fn close(set: &str) {
-    update(set, |progress| progress.is_open = false);
-    CLOSED.notify_all();
+fn close(host: &Host, set: &str) {
+    update(host, set, |progress| (progress.is_open, progress.is_caught_up, progress.received) = (false, false, 0));
+    host.memory.closed.notify_all();
 }
 
-/// The sole use of a standby copy. Its updates continue when this is dropped.
-pub struct Borrowed {
-    set: String,
+/// The sole use of a copy. Its updates continue when this is dropped.
+pub(in crate::node) struct Borrowed<'a> {
+    memory: &'a Memory,
+    set: &'a str,
     pub dir: PathBuf,
 }
 
-impl Borrowed {
-    fn acquire(host: &Host, set: &str) -> Result<Self> {
-        let mut sets = SETS.lock();
+impl<'a> Borrowed<'a> {
+    /// Interrupts the updates of a set's copy, which need not be whole. Blocks.
+    pub fn acquire(host: &'a Host, set: &'a str) -> Result<Self> {
+        let mut sets = host.memory.sets.lock();
         let progress = sets.entry(checked(set)?.to_owned()).or_default();
         progress.borrowers += 1;
         progress.session.upgrade().inspect(|session| session.abort());
-        let is_busy =
-            CLOSED.wait_while_for(&mut sets, |sets| sets.get(set).is_some_and(|it| it.is_open), WAIT).timed_out();
+        let is_open = |sets: &mut BTreeMap<String, Progress>| sets.get(set).is_some_and(|it| it.is_open);
+        let is_busy = host.memory.closed.wait_while_for(&mut sets, is_open, WAIT).timed_out();
         let progress = sets.entry(set.to_owned()).or_default();
         progress.borrowers -= usize::from(is_busy);
         ensure!(!is_busy, "the standby copy is in use");
         progress.is_open = true;
-        Ok(Self { set: set.to_owned(), dir: dir_of(host, set) })
+        Ok(Self { memory: &host.memory, set, dir: dir_of(host, set) })
+    }
+
+    /// What came with the last changes of a transfer, if the copy has them.
+    pub fn finished(&self) -> Option<Arc<Trailers>> {
+        self.memory.sets.lock().get(self.set)?.finished.clone()
     }
 
     /// Has the copy removed when this node keeps the volumes of that transfer, whose files are the copy's.
@@ -218,25 +264,20 @@ impl Borrowed {
     }
 }
 
-impl Drop for Borrowed {
+impl Drop for Borrowed<'_> {
     fn drop(&mut self) {
-        let mut sets = SETS.lock();
-        if let Some(progress) = sets.get_mut(&self.set) {
+        let mut sets = self.memory.sets.lock();
+        if let Some(progress) = sets.get_mut(self.set) {
             (progress.is_open, progress.borrowers) = (false, progress.borrowers - 1);
         }
         sets.retain(|_, progress| progress.target.is_some() || progress.is_open || progress.borrowers > 0);
-        CLOSED.notify_all();
+        self.memory.closed.notify_all();
     }
-}
-
-/// Interrupts the updates of a set's copy. `None` if `set` is empty. The copy need not be whole. Blocks.
-pub fn borrow(host: &Host, set: &str) -> Result<Option<Borrowed>> {
-    (!set.is_empty()).then(|| Borrowed::acquire(host, set)).transpose()
 }
 
 pub(super) fn remove(host: &Host, set: &str) -> Result<()> {
     let borrowed = Borrowed::acquire(host, set)?;
-    update(set, |progress| {
+    update(host, set, |progress| {
         progress.stop();
         (progress.target, progress.verified) = (None, None);
     });
@@ -252,14 +293,19 @@ pub(super) fn remove(host: &Host, set: &str) -> Result<()> {
     remove().with_context(|| format!("remove {}", borrowed.dir.display()))
 }
 
-/// Removes the copy from which the transfer with this ID has made volumes, if there is one. Blocks.
-pub fn remove_promoted(host: &Host, id: &str) -> Result<()> {
-    for set in sets_on_disk(host)? {
-        if util::fs::read(dir_of(host, &set).join(PROMOTED))?.is_some_and(|it| it == id.as_bytes()) {
-            remove(host, &set)?;
+/// See [`super::end_transfer`].
+pub(super) fn end(host: &Host, id: &str, is_kept: bool) -> Result<()> {
+    // An assignment that has passed its check is complete after this.
+    drop(host.memory.leases.lock());
+    for progress in host.memory.sets.lock().values_mut() {
+        progress.finished.take_if(|finished| finished.id == id);
+    }
+    for set in sets_on_disk(host)?.iter().filter(|set| is_kept && *set != id) {
+        if util::fs::read(dir_of(host, set).join(PROMOTED))?.is_some_and(|it| it == id.as_bytes()) {
+            remove(host, set)?;
         }
     }
-    Ok(())
+    remove(host, id)
 }
 
 fn sets_on_disk(host: &Host) -> Result<BTreeSet<String>> {
@@ -270,7 +316,7 @@ fn sets_on_disk(host: &Host) -> Result<BTreeSet<String>> {
 /// The node's copies, also those that are only assigned. Blocks.
 pub fn statuses(host: &Host) -> Result<Vec<CopyStatus>> {
     let mut sets = sets_on_disk(host)?;
-    sets.extend(SETS.lock().keys().cloned());
+    sets.extend(host.memory.sets.lock().keys().cloned());
     Ok(sets.into_iter().map(|set| status(host, set)).collect())
 }
 
@@ -279,7 +325,7 @@ fn status(host: &Host, set: String) -> CopyStatus {
         Ok(head) => (head, None),
         Err(error) => (None, Some(format!("{error:#}"))),
     };
-    let (sets, is_unreadable) = (SETS.lock(), error.is_some());
+    let (sets, is_unreadable) = (host.memory.sets.lock(), error.is_some());
     let progress = sets.get(&set);
     error = error.or_else(|| progress?.error.clone());
     // A time in the future is from before the clock was set back, and must not pass for a recent one.
@@ -290,9 +336,15 @@ fn status(host: &Host, set: String) -> CopyStatus {
         volumes: head.map(|head| head.volumes().to_vec()).unwrap_or_default(),
         age_seconds: age.unwrap_or_default().as_secs(),
         error: error.map(|error| error.chars().take(MAX_ERROR_CHARS).collect()),
-        renewed_seconds_ago: progress.and_then(|it| it.renewed).map(|time| time.elapsed().as_secs()),
-        is_revoked: lease.is_some_and(|lease| ended::check(&set, lease).is_err()),
+        renewed_seconds_ago: Some(
+            progress.and_then(|it| it.renewed).unwrap_or(host.memory.started).elapsed().as_secs(),
+        ),
+        is_revoked: lease.is_some_and(|lease| host.memory.check(&set, lease).is_err()),
         is_unreadable,
+        is_cut_off: progress.is_some_and(|it| it.is_cut_off),
+        received: progress.map_or(0, |it| it.received),
+        is_caught_up: progress.is_some_and(|it| it.is_caught_up),
+        finished: progress.and_then(|it| Some(it.finished.as_ref()?.id.clone())),
         set: set.clone(),
     }
 }
