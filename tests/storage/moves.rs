@@ -6,7 +6,7 @@ mod recovery;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command};
 
 use serde_json::{Value, json};
 use testkit::kubectl::PATIENCE as TIMEOUT;
@@ -28,6 +28,17 @@ fn holds(machines: &Machines, name: &str) -> PathBuf {
     dir
 }
 
+fn start_server(machines: &Machines, flags: &[&str]) {
+    let mut server = machines.cox(1, &["server", "--detach"]).unwrap();
+    run(server.args(flags).env("COX_HOLDS_AT", holds(machines, "m1"))).unwrap();
+}
+
+/// Kills a command of a machine, which is the child of nsenter.
+fn kill_command(command: &Child) {
+    let kill = format!("kill -9 $(cat /proc/{0}/task/{0}/children)", command.id());
+    run(Command::new("sh").args(["-c", &kill])).unwrap();
+}
+
 fn start_agent(machines: &Machines, number: usize) {
     let token = run(&mut machines.cox(1, &["token", "create"]).unwrap()).unwrap();
     let url = format!("https://{}:6443", machines.machine(1).ip);
@@ -39,7 +50,7 @@ impl Three {
     /// The image is loaded on the server, which shares it.
     fn start(image: &Image, server_flags: &[&str]) -> Self {
         let machines = Machines::new(COX, 3).unwrap();
-        run(machines.cox(1, &["server", "--detach"]).unwrap().args(server_flags)).unwrap();
+        start_server(&machines, server_flags);
         (2..=3).for_each(|number| start_agent(&machines, number));
         let archive = machines.home().join("image.tar");
         image.write(&archive).unwrap();
@@ -142,8 +153,8 @@ fn postgres_moves_and_returns_from_a_backup_after_its_node_is_destroyed() {
     add_oddities(&on_m2);
     let oddities = fingerprint(&on_m2.join("odd"));
 
-    // The command pauses while both copies exist and PostgreSQL is stopped.
-    let point = holds(&cluster.machines, "command").join("volume copied");
+    // The server pauses while both copies exist and PostgreSQL is stopped.
+    let point = holds(&cluster.machines, "m1").join("volume copied");
     fs::write(&point, "").unwrap();
     std::thread::scope(|scope| {
         let moving = scope.spawn(|| cluster.cox("volume move data-db-0 m3", true, &["Pod db-0 runs on m3"]));
@@ -211,37 +222,34 @@ fn a_move_that_is_killed_at_any_step_leaves_one_good_copy() {
 
     let (mut source, mut target) = (2, 3);
     for (victim, point) in [
-        ("command", "volume held"),
-        ("command", "volume marked"),
-        ("command", "volume copied"),
-        ("command", "volume committed"),
-        ("command", "volume discarded"),
+        ("server", "volume held"),
+        ("server", "volume marked"),
+        ("server", "volume copied"),
+        ("server", "volume committed"),
         ("source", "volume sent"),
         ("target", "volume staged"),
         ("target", "volume installed"),
         ("source", "volume discarding"),
     ] {
-        let node = [("source", source), ("target", target)].iter().find(|it| it.0 == victim).map(|it| it.1);
-        let hold = holds(&cluster.machines, &node.map_or("command".to_owned(), |it| format!("m{it}"))).join(point);
+        let number = [("source", source), ("target", target)].iter().find(|it| it.0 == victim).map_or(1, |it| it.1);
+        let hold = holds(&cluster.machines, &format!("m{number}")).join(point);
         fs::write(&hold, "").unwrap();
         let line = format!("volume move data m{target}");
         let mut moving = cluster.command(&line).spawn().unwrap();
         wait_for(point, TIMEOUT, || Ok((!hold.exists() || moving.try_wait()?.is_some()).then_some(()))).unwrap();
         assert!(!hold.exists(), "the move ended before {point}");
-        if let Some(number) = node {
-            // The machine's kernel stays, and closes the connections.
-            let kill = format!("kill -9 $(cat {}/cox.pid)", cluster.machines.machine(number).data().display());
-            run(cluster.machines.machine(number).command("sh").unwrap().args(["-c", &kill])).unwrap();
+        // The machine's kernel stays, and closes the connections.
+        let kill = format!("kill -9 $(cat {}/cox.pid)", cluster.machines.machine(number).data().display());
+        run(cluster.machines.machine(number).command("sh").unwrap().args(["-c", &kill])).unwrap();
+        if victim == "server" {
+            start_server(&cluster.machines, &[]);
+            assert!(moving.wait().unwrap().success(), "{point}");
+        } else {
             assert_eq!(moving.wait().unwrap().success(), point == "volume discarding", "{point}");
             cluster.machines.cut_power(number);
             cluster.machines.boot(number).unwrap();
             start_agent(&cluster.machines, number);
             cluster.wait_untainted();
-        } else {
-            // The command is the child of nsenter.
-            run(Command::new("sh").args(["-c", &format!("kill -9 $(cat /proc/{0}/task/{0}/children)", moving.id())]))
-                .unwrap();
-            assert!(!moving.wait().unwrap().success(), "{point}");
         }
         let affinity = cluster.kubectl.get(&["pv", &volume]).unwrap()["spec"]["nodeAffinity"].to_string();
         let home = if affinity.contains("\"m2\"") { 2 } else { 3 };
@@ -249,8 +257,9 @@ fn a_move_that_is_killed_at_any_step_leaves_one_good_copy() {
 
         cluster.cox(&line, true, &[]);
         assert_eq!(fingerprint(&cluster.storage(target).join(&volume)), original, "{point}");
-        let list = |number: usize| shell(&cluster.storage(number), "ls; ls -A .transfers");
-        assert_eq!([list(source), list(target)], [String::new(), format!("{volume}\n")], "{point}");
+        let list = |number: usize| shell(&cluster.storage(number), "ls; ls -A .transfers; ls -d .standby/* || true");
+        let is_clean = || Ok(([list(source), list(target)] == [String::new(), format!("{volume}\n")]).then_some(()));
+        wait_for(&format!("the nodes to clean up after {point}"), TIMEOUT, is_clean).unwrap();
         (source, target) = (target, source);
     }
     cluster.wait_output("deploy/app", "cat /data/odd/file", "a\n");
@@ -343,7 +352,7 @@ fn two_claims_move_together_past_a_firewall_and_a_deleted_one_returns_from_a_sch
     let rule = format!("ip saddr != {} tcp dport 10250 reject with tcp reset", cluster.machines.machine(1).ip);
     let table = format!("table ip test {{ chain in {{ type filter hook input priority -500; {rule}; }}; }}");
     run(cluster.machines.machine(2).command("nft").unwrap().arg(table)).unwrap();
-    cluster.cox("volume move data m3", true, &["goes through this machine", "moved claim capped", "runs on m3"]);
+    cluster.cox("volume move data m3", true, &["goes through a server", "moved claim capped", "runs on m3"]);
     cluster.wait_output("deploy/app", "cat /capped/note", "kept\n");
     assert_eq!(shell(&cluster.storage(2), "ls"), "");
 

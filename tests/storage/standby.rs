@@ -2,7 +2,9 @@
 
 mod backups;
 mod fencing;
+mod planned;
 mod random_faults;
+mod slow_disk;
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -102,7 +104,7 @@ fn apps_keep_their_data_through_moves_and_failovers() -> Result<()> {
     create_class(&site, PAIR.class, &json!({"standby": "true", "standbyInterval": INTERVAL}))?;
     site.create(&[PAIR], 2)?;
     site.create(&[DB], 3)?;
-    let steps: [(&str, Step); 8] = [
+    let steps: [(&str, Step); 9] = [
         ("class", a_class_puts_one_copy_of_both_claims_into_the_other_zone),
         ("idle", an_idle_volume_causes_no_writes),
         ("move to the standby", a_move_to_the_standby_sends_only_the_rest),
@@ -111,6 +113,7 @@ fn apps_keep_their_data_through_moves_and_failovers() -> Result<()> {
         ("failover", a_failover_needs_a_dead_node_and_keeps_its_newer_data),
         ("off", turning_the_standby_off_removes_the_copy),
         ("partition", a_partition_fails_over_without_a_second_writer),
+        ("handover", |site| planned::hand_over_twice(site, &PAIR)),
     ];
     for (name, step) in steps {
         let started = now()?;
@@ -164,8 +167,7 @@ fn a_move_copies_before_it_stops_the_pod(site: &mut Site) -> Result<()> {
     let hold = site.machines.home().join("volume held");
     fs::write(&hold, "")?;
     mark(site, &DB)?;
-    let mut command = site.command("volume move db m2")?;
-    let mut moving = command.env("COX_HOLDS_AT", site.machines.home()).stdout(Stdio::null()).spawn()?;
+    let mut moving = site.command("volume move db m2")?.stdout(Stdio::null()).spawn()?;
     wait_for("the hold", TIMEOUT, || Ok((!hold.exists() || moving.try_wait()?.is_some()).then_some(())))?;
     assert!(has_mark(site, &DB, 2)?, "nothing was copied before the hold");
     site.wait_writing(&DB, 3)?;

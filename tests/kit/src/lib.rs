@@ -22,6 +22,7 @@ pub mod images;
 pub mod kernel;
 pub mod kubectl;
 pub mod load;
+mod loop_disk;
 pub mod machines;
 pub mod net;
 mod reader;

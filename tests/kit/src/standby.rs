@@ -1,5 +1,6 @@
 //! A cluster whose [`App`]s have standby copies: its faults, and what it reports about the copies.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -10,6 +11,7 @@ use serde_json::Value;
 
 use crate::databases::{self, App, Engine, Log, now};
 use crate::kubectl::{PATIENCE as TIMEOUT, condition};
+use crate::loop_disk::{Disk, visible};
 use crate::net::run;
 use crate::{Kubectl, Machines, wait_for};
 
@@ -49,14 +51,26 @@ pub struct Site {
     /// The server on which commands run.
     client: usize,
     token: String,
+    /// By the number of the agent, if the agents have disks of their own.
+    disks: Option<BTreeMap<usize, Disk>>,
 }
 
 impl Site {
     /// Every node gets the image for these engines. An only server is cordoned, so it gets neither Pods nor copies.
     pub fn start(cox: impl AsRef<Path>, size: Size, engines: &[Engine]) -> Result<Self> {
+        Self::start_on(cox.as_ref(), size, engines, None)
+    }
+
+    /// As [`Self::start`]. The agents' volumes are on disks that lose what is not synced in a power cut, and that the test
+    /// does not see at [`Self::directory`].
+    pub fn start_with_disks(cox: impl AsRef<Path>, size: Size, engines: &[Engine]) -> Result<Self> {
+        Self::start_on(cox.as_ref(), size, engines, Some(BTreeMap::new()))
+    }
+
+    fn start_on(cox: &Path, size: Size, engines: &[Engine], disks: Option<BTreeMap<usize, Disk>>) -> Result<Self> {
         let machines = Machines::new(cox, size.servers + size.agents)?;
         let kubectl = machines.kubectl()?;
-        let mut site = Self { machines, kubectl, size, client: 1, token: String::new() };
+        let mut site = Self { machines, kubectl, size, client: 1, token: String::new(), disks };
         site.start_cox(1)?;
         for number in 2..=size.servers {
             let token = site.cox("token create --server")?;
@@ -64,7 +78,10 @@ impl Site {
             run(site.machines.cox(number, &join)?.args(NODE_FLAGS))?;
         }
         site.token = site.cox("token create")?.trim().to_owned();
-        (size.servers + 1..=size.servers + size.agents).try_for_each(|number| site.start_cox(number))?;
+        for number in size.servers + 1..=size.servers + size.agents {
+            site.mount_disk(number)?;
+            site.start_cox(number)?;
+        }
         let archive = site.machines.home().join("image.tar");
         databases::image(engines)?.write(&archive)?;
         for number in 1..=size.servers + size.agents {
@@ -77,6 +94,18 @@ impl Site {
         fs::create_dir(site.logs()).context("create the directory of the apps' logs")?;
         fs::set_permissions(site.logs(), fs::Permissions::from_mode(0o777))?;
         Ok(site)
+    }
+
+    fn mount_disk(&mut self, number: usize) -> Result<()> {
+        if let Some(disks) = self.disks.as_mut().filter(|_| number > self.size.servers) {
+            disks.insert(number, Disk::mount(self.machines.machine(number))?);
+        }
+        Ok(())
+    }
+
+    /// The machine stays up.
+    pub fn kill_disk(&self, number: usize) -> Result<()> {
+        self.disks.as_ref().and_then(|disks| disks.get(&number)).context("the machine has no disk")?.shut_down()
     }
 
     fn url(&self) -> String {
@@ -112,11 +141,11 @@ impl Site {
         run(machine.command("sh")?.args(["-ec", &format!("cd \"$0\"; {script}")]).arg(machine.data()))
     }
 
-    /// Returns when the node is Ready.
+    /// Returns when the node is Ready. Its fault points are in the machines' home directory.
     pub fn start_cox(&self, number: usize) -> Result<()> {
         let agent = ["agent", "--server", &self.url(), "--token", &self.token];
         let words: &[&str] = if number <= self.size.servers { &["server"] } else { &agent };
-        run(self.machines.cox(number, words)?.args(NODE_FLAGS)).map(drop)
+        run(self.machines.cox(number, words)?.args(NODE_FLAGS).env("COX_HOLDS_AT", self.machines.home())).map(drop)
     }
 
     /// Leaves the node's Pods running.
@@ -133,12 +162,14 @@ impl Site {
     pub fn cut_power(&mut self, number: usize) -> Result<()> {
         self.machines.unplug(number)?;
         self.machines.cut_power(number);
-        Ok(())
+        // It was kept mounted, because an unmount would have written its cache.
+        self.disks.as_mut().and_then(|disks| disks.remove(&number)).map_or(Ok(()), |disk| disk.shut_down())
     }
 
     /// Switches a machine on, and starts its node.
     pub fn boot(&mut self, number: usize) -> Result<()> {
         self.machines.boot(number)?;
+        self.mount_disk(number)?;
         self.use_server(self.client)?;
         self.start_cox(number)
     }
@@ -248,7 +279,8 @@ impl Site {
             let mut entries = report["state"]["former"].as_array().into_iter().flatten();
             let path = entries.rfind(|it| it["node"] == node(number)).and_then(|it| it["path"].as_str());
             let path = path.filter(|path| !path.is_empty()).with_context(|| format!("the report is {report}"))?;
-            let path = self.machines.machine(number).data().join(path);
+            let machine = self.machines.machine(number);
+            let path = visible(machine, &machine.data().join(path))?;
             ensure!(path.exists(), "{} does not exist", path.display());
             Ok(path)
         };

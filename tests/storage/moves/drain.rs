@@ -92,7 +92,7 @@ impl Three {
         self.kubectl.get(&[kind, name]).unwrap()["metadata"]["uid"].take()
     }
 
-    fn volume_of(&self, claim: &str) -> String {
+    pub(super) fn volume_of(&self, claim: &str) -> String {
         self.kubectl.get(&["pvc", claim]).unwrap()["spec"]["volumeName"].as_str().unwrap().to_owned()
     }
 

@@ -1,40 +1,33 @@
-//! The cluster ends interrupted moves and restores by itself. The cases run at once, because each takes half a minute.
+//! The cluster performs transfers without their command, and ends those that release 0.5 has begun.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Child, Stdio};
 
 use serde_json::{Value, json};
 use testkit::wait_for;
 
-use super::{TIMEOUT, Three, claim_spec, holds, idle, shell, start_agent};
+use super::{TIMEOUT, Three, claim_spec, holds, idle, kill_command, shell, start_agent};
 
-/// A command that has come to a fault point, in itself or in a node.
+/// A command whose transfer has come to a fault point on a machine.
 struct Paused {
     command: Child,
     reached: PathBuf,
 }
 
 impl Paused {
-    fn at(cluster: &Three, line: &str, process: &str, point: &str) -> Self {
-        let dir = holds(&cluster.machines, process);
-        let hold = dir.join(point);
+    fn at(cluster: &Three, line: &str, machine: &str, point: &str) -> Self {
+        let hold = holds(&cluster.machines, machine).join(point);
         fs::write(&hold, "").unwrap();
-        let command = cluster.command(line).env("COX_HOLDS_AT", dir).stderr(Stdio::piped()).spawn().unwrap();
+        let command = cluster.command(line).stderr(Stdio::piped()).spawn().unwrap();
         wait_for(point, TIMEOUT, || Ok((!hold.exists()).then_some(()))).unwrap();
         Self { command, reached: hold.with_extension("reached") }
     }
 
-    /// Lets the command run to its end.
-    fn finish(self) -> Output {
-        fs::remove_file(self.reached).unwrap();
-        self.command.wait_with_output().unwrap()
-    }
-
-    /// As [`Self::finish`]. Returns the command's standard error if it fails.
+    /// Lets the transfer go on. Returns the command's standard error if it fails.
     fn resume(self) -> Option<String> {
-        let output = self.finish();
+        fs::remove_file(self.reached).unwrap();
+        let output = self.command.wait_with_output().unwrap();
         (!output.status.success()).then(|| String::from_utf8(output.stderr).unwrap())
     }
 }
@@ -61,53 +54,80 @@ fn create(cluster: &Three, claims: &[&str], node: &str) {
 
 /// The content of a node's volumes, followed by the names of any leftovers.
 fn contents(storage: &Path) -> String {
-    shell(storage, "cat pvc-*/file | sort; ls -A .transfers; ls | sed /^pvc-/d").trim().replace('\n', " ")
+    let script = "cat pvc-*/file | sort; ls -A .transfers .standby 2>/dev/null | sed /^[.]/d; ls | sed /^pvc-/d";
+    shell(storage, script).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Leaves a claim of `m2` as a move to `m1` by release 0.5 did, after both nodes had marked their copies. `state` has
+/// the fields of its annotation, and `node` is the one that the volume names.
+fn interrupt_old_move(cluster: &Three, claim: &str, node: usize, mut state: Value) {
+    const ID: &str = "6f1c2d3e-0000-4000-8000-000000000005";
+    let (volume, is_held) = (cluster.volume_of(claim), state["held"] == true);
+    let (from, to) = (cluster.storage(2).display().to_string(), cluster.storage(1).display().to_string());
+    let mark =
+        format!("for dir in {from} {to}; do mkdir -p $dir/.transfers; printf {ID} >$dir/.transfers/{volume}.id; done");
+    shell(cluster.machines.home(), &format!("{mark}; cp -a {from}/{volume} {to}/"));
+    (state["id"], state["aside"]) = (json!(ID), json!(false));
+    let key = "kubernetes.io/hostname";
+    let mut terms = vec![json!({"key": key, "operator": "In", "values": [format!("m{node}")]})];
+    terms.extend(is_held.then(|| json!({"key": key, "operator": "DoesNotExist"})));
+    let patch = json!({"metadata": {"annotations": {"coxswain/transfer": state.to_string()}},
+        "spec": {"local": {"path": cluster.storage(node).join(&volume)},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": terms}]}}}});
+    cluster.kubectl.kubectl(&["patch", "pv", &volume, "--type=merge", "-p", &patch.to_string()]).unwrap();
 }
 
 #[test]
 #[ignore = "long; needs root, 3 nodes"]
-fn the_cluster_ends_interrupted_transfers_and_leaves_a_slow_one_alone() {
+fn the_cluster_ends_the_transfers_of_dead_commands_and_of_the_last_release() {
     let mut cluster = Three::start(&idle(), &[]);
     cluster.wait_untainted();
-    let apps: [&[&str]; 5] = [&["slow"], &["marked"], &["copied", "copied2"], &["split", "split2"], &["committed"]];
+    let apps: [&[&str]; 4] = [&["slow"], &["killed", "killed2"], &["held"], &["split", "split2"]];
     apps.iter().for_each(|claims| create(&cluster, claims, "m2"));
     create(&cluster, &["restored"], "m3");
     let backup = cluster.machines.home().join("backup").display().to_string();
     cluster.cox(&format!("backup save {backup} --volumes default/restored"), true, &[]);
 
-    let moving = |claim: &str, process, point| Paused::at(&cluster, &format!("volume move {claim} m1"), process, point);
-    let slow = moving("slow", "m2", "volume sent");
-    // The servers cannot tell a paused command from a dead one.
-    let late = [("marked", "volume marked"), ("copied", "volume copied"), ("split", "one volume committed")];
-    let late = late.map(|(claim, point)| moving(claim, claim, point));
-    let committed = moving("committed", "committed", "volume committed");
+    let scale = |replicas: &str| cluster.kubectl.kubectl(&["scale", "statefulset", "held", "split", replicas]).unwrap();
+    scale("--replicas=0");
+    cluster.kubectl.kubectl(&["wait", "--for=delete", "pod/held-0", "pod/split-0"]).unwrap();
+    interrupt_old_move(&cluster, "held", 2, json!({"held": true, "other": "m1", "renewals": 3}));
+    interrupt_old_move(&cluster, "split", 1, json!({"held": false, "other": "m2"}));
+    let path = cluster.storage(1).join(cluster.volume_of("split2"));
+    let commit = json!({"hostname": "m1", "path": path, "other": "m2", "aside": false});
+    let prepared = json!({"follows": cluster.volume_of("split"), "commit": commit});
+    interrupt_old_move(
+        &cluster,
+        "split2",
+        2,
+        json!({"held": true, "other": "m1", "renewals": 3, "prepared": prepared}),
+    );
+    scale("--replicas=1");
+
+    let slow = Paused::at(&cluster, "volume move slow m1", "m2", "volume sent");
+    let killed = Paused::at(&cluster, "volume move killed m1", "m1", "volume held");
+    kill_command(&killed.command);
+    assert!(killed.resume().is_some());
 
     let restore = Paused::at(&cluster, &format!("volume restore restored {backup}"), "m3", "volume moved aside");
     cluster.machines.unplug(3).unwrap();
     cluster.machines.cut_power(3);
-    let cut = Instant::now();
     assert!(restore.resume().is_some());
-    assert!(cut.elapsed() < Duration::from_secs(60), "the command took {:?} to fail", cut.elapsed());
+    cluster.cox(&format!("volume restore restored {backup} --node m1"), false, &["may still run the Pod", "--yes"]);
     cluster.machines.boot(3).unwrap();
     start_agent(&cluster.machines, 3);
 
-    wait_for("all transfers but the slow one to end", TIMEOUT, || {
-        std::thread::sleep(Duration::from_millis(500));
-        let annotations = cluster.kubectl.kubectl(&["get", "pv", "-o", "jsonpath={.items[*].metadata.annotations}"])?;
-        Ok((annotations.matches("coxswain/transfer").count() <= 1).then_some(()))
+    assert_eq!(slow.resume(), None);
+    wait_for("all transfers to end", TIMEOUT, || {
+        let found = [1, 2, 3].map(|number| contents(&cluster.storage(number)));
+        anyhow::ensure!(found == ["killed killed2 slow split split2", "held", "restored"], "{found:?}");
+        Ok(Some(()))
     })
     .unwrap();
-    assert_eq!([slow.resume(), committed.resume()], [None, None]);
-    for command in late {
-        let error = command.resume().unwrap();
-        assert!(error.contains("the cluster has ended the transfer"), "{error}");
-    }
-    let found = [1, 2, 3].map(|number| contents(&cluster.storage(number)));
-    assert_eq!(found, ["committed slow split split2", "copied copied2 marked", "restored"]);
     for app in apps.iter().map(|claims| claims[0]).chain(["restored"]) {
         cluster.wait_output(&format!("{app}-0"), &format!("cat /{app}/file"), &format!("{app}\n"));
     }
-    a_move_succeeds_although_its_pod_cannot_be_watched(&cluster);
+    a_request_needs_the_rights_of_a_move(&cluster);
 }
 
 /// Adds a context to the server's kubeconfig, in which the administrator impersonates the user of that name.
@@ -123,27 +143,20 @@ fn add_context(cluster: &Three, name: &str) {
     fs::write(cluster.machines.machine(1).data().join("kubeconfig"), config.to_string()).unwrap();
 }
 
-/// Here the user loses the right to list Pods when the transfer ends. A partition at that moment has the same effect.
-fn a_move_succeeds_although_its_pod_cannot_be_watched(cluster: &Three) {
+fn a_request_needs_the_rights_of_a_move(cluster: &Three) {
     let kubectl = |line: &str| cluster.kubectl.kubectl(&Vec::from_iter(line.split(' ')));
-    for (role, resources) in [("volumes", "nodes,nodes/proxy,pv,pvc,statefulsets"), ("pods", "pods")] {
-        kubectl(&format!("create clusterrole {role} --verb=* --resource={resources}")).unwrap();
+    let grant = |role: &str, verbs: &str, resources: &str, question: &str| {
+        kubectl(&format!("create clusterrole {role} --verb={verbs} --resource={resources}")).unwrap();
         kubectl(&format!("create clusterrolebinding {role} --clusterrole={role} --user=mover")).unwrap();
-    }
-    let wait_for_right = |expected: bool| {
-        let may_list = || kubectl("auth can-i list pods --as=mover").is_ok();
-        wait_for("the right to change", TIMEOUT, || Ok((may_list() == expected).then_some(()))).unwrap();
+        wait_for("the right", TIMEOUT, || kubectl(&format!("auth can-i {question} --as=mover")).map(Some)).unwrap();
     };
-    wait_for_right(true);
     add_context(cluster, "mover");
-    let moving = Paused::at(cluster, "volume move marked m1 --context mover", "mover", "volume discarded");
-    kubectl("delete clusterrolebinding pods").unwrap();
-    wait_for_right(false);
-    let output = moving.finish();
-    let stderr = String::from_utf8(output.stderr).unwrap();
-    assert!(
-        output.status.success() && stderr.contains("warning: cannot check whether the Pod has started"),
-        "{stderr}"
-    );
-    cluster.wait_output("marked-0", "cat /marked/file", "marked\n");
+    let line = "volume move held m1 --context mover";
+    grant("read", "get,list", "nodes,pods,pv,pvc", "list pods");
+    grant("patch", "patch", "pv", "patch pv");
+    cluster.cox(line, false, &["needs the right to delete the Pods"]);
+    grant("stop", "delete", "pods", "delete pods");
+    cluster.cox(line, false, &["needs the right to create nodes/proxy"]);
+    grant("copy", "create", "nodes/proxy", "create nodes --subresource=proxy");
+    cluster.cox(line, true, &["Pod held-0 runs on m1"]);
 }

@@ -1,7 +1,7 @@
 //! Power cuts and partitions at random moments, of the node with SQLite and PostgreSQL or of their standby's.
 //!
-//! `COX_TEST_ROUNDS` sets their number, and `COX_TEST_SEED` repeats a run's choices. A simulated power cut kills
-//! processes, but keeps what they have written to the page cache.
+//! `COX_TEST_ROUNDS` sets their number, and `COX_TEST_SEED` repeats a run's choices. A power cut loses
+//! what was not synced to the volumes' disk.
 
 use std::fs;
 use std::time::Duration;
@@ -55,12 +55,12 @@ fn other(agent: usize) -> usize {
 }
 
 #[test]
-#[ignore = "long; needs root, 3 nodes, postgres, sqlite"]
+#[ignore = "long; needs root, 3 nodes, postgres, sqlite, e2fsprogs"]
 fn databases_stay_sound_through_random_power_cuts_and_partitions() {
     let seed = setting("COX_TEST_SEED").unwrap_or_else(|| fastrand::u64(..));
     println!("COX_TEST_SEED={seed}");
     let mut random = Rng::with_seed(seed);
-    let mut site = Site::start(COX, Size { servers: 1, agents: 2 }, &APPS.map(|app| app.engine)).unwrap();
+    let mut site = Site::start_with_disks(COX, Size { servers: 1, agents: 2 }, &APPS.map(|app| app.engine)).unwrap();
     site.create(&APPS, 2).unwrap();
     let faults: Vec<Fault> = FAULTS.iter().flat_map(|(fault, weight)| vec![*fault; *weight]).collect();
     for number in 1..=setting("COX_TEST_ROUNDS").unwrap_or(DEFAULT_ROUNDS) {

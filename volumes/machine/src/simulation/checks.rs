@@ -70,7 +70,8 @@ impl World {
         {
             // The write may be late, so the app must have been healthy for longer than that takes.
             let (since, last) = self.record.renewing;
-            let is_healthy = self.hosts[home].is_writing() && self.now - last < 3 * SECOND && last - since > 45 * SECOND;
+            let is_healthy =
+                self.hosts[home].is_writing() && self.now - last < 3 * SECOND && last - since > 45 * SECOND;
             self.require(!is_healthy, || "a healthy app is failed over".to_owned());
         }
         let Some(transfer) = before.transfer.as_ref().filter(|it| it.location == Location::Copied) else { return };
@@ -157,7 +158,14 @@ impl World {
         let has_chores = self.volumes.iter().any(|volume| !volume.outcome.chores.is_empty());
         (0..NODES)
             .find(has_leftovers)
-            .map(|node| format!("n{node} has leftovers: {:?} {:?} {:?}", self.hosts[node].marks, self.hosts[node].directories, self.hosts[node].copies.keys()))
+            .map(|node| {
+                format!(
+                    "n{node} has leftovers: {:?} {:?} {:?}",
+                    self.hosts[node].marks,
+                    self.hosts[node].directories,
+                    self.hosts[node].copies.keys()
+                )
+            })
             .or(has_chores.then(|| "chores remain".to_owned()))
     }
 }

@@ -5,7 +5,7 @@ use volume_api::transfer::{Goal, Transfer};
 use super::cluster::ApiPod;
 use super::{NODES, SECOND, SERVERS, World, name, number};
 
-/// The end of a fault.
+/// What follows a fault.
 #[derive(Clone, Copy, Debug)]
 pub enum Repair {
     Start(usize),
@@ -14,6 +14,8 @@ pub enum Repair {
     Uncordon(usize),
     StartServer(usize),
     Undo,
+    /// A second fault comes instead.
+    CutPower(usize),
 }
 
 impl World {
@@ -77,6 +79,9 @@ impl World {
             }
             5..=7 => {
                 self.isolate(node, choice != 7);
+                if choice == 7 && self.random.bool() {
+                    self.repairs.push((self.now + self.random.u64(..90 * SECOND), Repair::CutPower(node)));
+                }
                 Repair::Connect(node)
             }
             // One-way partitions.
@@ -125,7 +130,11 @@ impl World {
                 Repair::Undo
             }
             // No check can cover what changes between it and the commit.
-            23 if node != home && self.messages.is_empty() && !self.is_held() && self.volumes.iter().all(|it| it.transfer.is_none()) => {
+            23 if node != home
+                && self.messages.is_empty()
+                && !self.is_held()
+                && self.volumes.iter().all(|it| it.transfer.is_none()) =>
+            {
                 return self.nodes[node].is_forbidden = true;
             }
             _ => return self.hosts[node].aside.clear(),
@@ -149,6 +158,8 @@ impl World {
                     let host = &mut self.hosts[node];
                     (host.links, host.inbound, host.outbound) = ([true; NODES], true, true);
                 }
+                Repair::CutPower(node) if time < u64::MAX => self.cut_power(node),
+                Repair::CutPower(_) => {}
                 Repair::FreeSpace(node) => self.hosts[node].is_full = false,
                 Repair::Uncordon(node) => self.nodes[node].is_cordoned = false,
                 Repair::StartServer(server) => self.servers[server].is_up = true,

@@ -196,8 +196,9 @@ fn each_planted_bug_is_found() {
         (Bug::SkipsLastChanges, "planned"),
         (Bug::ForgetsEndedTransfers, ""),
     ] {
-        let seed = (0..20_000).find(|seed| World::new(*seed, Some(bug)).run().is_err_and(|why| why.contains(promise)));
+        let seed = (0..3000).find(|seed| World::new(*seed, Some(bug)).run().is_err_and(|why| why.contains(promise)));
         println!("{bug:?}: seed {seed:?}");
+        assert!(seed.is_some(), "no history finds {bug:?}");
     }
 }
 
