@@ -80,7 +80,8 @@ impl World {
             5..=7 => {
                 self.isolate(node, choice != 7);
                 if choice == 7 && self.random.bool() {
-                    self.repairs.push((self.now + self.random.u64(..90 * SECOND), Repair::CutPower(node)));
+                    let due = self.now + self.random.u64(..70 * SECOND);
+                    return self.repairs.extend([(due, Repair::CutPower(node)), (due, Repair::Connect(node))]);
                 }
                 Repair::Connect(node)
             }
