@@ -143,7 +143,8 @@ impl<'a> Follower<'a> {
     /// Transfers the claim, with the other claims of its Pods, and waits until those run. Returns the claim's node.
     ///
     /// It first waits for a transfer that is under way, unless it is a move to the claim's own node, which undoes that.
-    /// If `abort` ends first, it has the transfer undone, and fails with that error. Only a restore has an `upload`.
+    /// If `abort` ends first, it has the transfer undone, and fails with that error, unless it is too late for
+    /// that. Only a restore has an `upload`.
     pub async fn run(
         &self,
         claim: &str,
@@ -153,17 +154,19 @@ impl<'a> Follower<'a> {
         abort: LocalBoxFuture<'_, anyhow::Error>,
     ) -> Result<String> {
         let (mut abort, had_pods) = (abort.fuse(), !self.users(claim).await?.is_empty());
-        let work = async |claim: &str, upload, abort: &mut _| {
+        let work = async |claim: &str, goal, upload, abort: &mut _| {
             let name =
                 PersistentVolume::of(&volume_of(&self.api, self.namespace, claim).await?).metadata().name().to_owned();
             self.transfer(&name, goal, to, upload, abort).await.map(|outcome| (name, outcome))
         };
-        let (name, Outcome { plan, .. }) = work(claim, upload, &mut abort).await?;
+        let (name, Outcome { plan, .. }) = work(claim, goal, upload, &mut abort).await?;
         let node = self.node_of(&read(&self.api, &name).await?).await?;
         let is_move = matches!(goal, Goal::Move | Goal::Drain);
         for stray in &plan.strays {
             if is_move {
-                work(stray, None, &mut abort).await?;
+                ensure!(!abort.is_terminated(), "interrupted before claim {stray} of the same Pod has moved");
+                // It need not be on the drained node, and its Pod has stopped already.
+                work(stray, Goal::Move, None, &mut abort).await?;
             } else {
                 self.show(&Note::Warning(format!("its Pod also needs claim {stray}: move or restore that to {node}")));
             }
@@ -171,8 +174,8 @@ impl<'a> Follower<'a> {
         let has_moved = !plan.members.is_empty() || !plan.strays.is_empty();
         if had_pods && has_moved && (is_move || plan.strays.is_empty()) && !abort.is_terminated() {
             tokio::select! {
-                cause = abort => return Err(cause),
-                // The transfer is complete, so a failure is only a warning.
+                // The transfer is complete, so neither this nor a Pod that does not start is a failure.
+                _ = abort => {}
                 started = self.await_start(claim, goal, &node) => if let Err(error) = started {
                     self.show(&Note::Warning(message(&*error)));
                 },
@@ -207,26 +210,30 @@ impl<'a> Follower<'a> {
         };
         let undo = async {
             cancel(&self.api, name, &id).await?;
-            while let Progress::Running(_) = progress(PersistentVolume::of(&read(&self.api, name).await?), &id) {
-                sleep(POLL).await;
+            loop {
+                match progress(PersistentVolume::of(&read(&self.api, name).await?), &id) {
+                    Progress::Running(_) => sleep(POLL).await,
+                    Progress::Ended(outcome) if outcome.error.is_none() => return Ok(Some(*outcome)),
+                    // Its notes have been shown, or are of no use any more.
+                    _ => return self.await_chores(name, &id, &mut { usize::MAX }).await.map(|()| None),
+                }
             }
-            // Its notes have been shown, or are of no use any more.
-            let mut shown = usize::MAX;
-            self.await_chores(name, &id, &mut shown).await
         };
         match tokio::time::timeout(SERVER_TIMEOUT, undo).await {
-            Ok(Ok(())) => Err(cause),
+            Ok(Ok(committed)) => committed.ok_or(cause),
             _ => bail!("{}\nhint: {CONTINUES}", message(&*cause)),
         }
     }
 
-    /// Returns false if the volume has failed over meanwhile, so that there is nothing left to ask for.
+    /// Returns false if the volume has left its lost or drained node meanwhile, so that there is nothing left to ask for.
     async fn request(&self, name: &str, id: &str, goal: Goal, to: &str) -> Result<bool> {
         let (first, mut has_waited) = (read(&self.api, name).await?, false);
         loop {
             let stored = read(&self.api, name).await?;
             let volume = PersistentVolume::of(&stored);
-            if goal.is_failover() && hostname_of(volume) != hostname_of(PersistentVolume::of(&first)) {
+            if matches!(goal, Goal::Failover | Goal::Drain)
+                && hostname_of(volume) != hostname_of(PersistentVolume::of(&first))
+            {
                 let node = self.node_of(&stored).await?;
                 self.show(&Note::Info(format!("it is now on {node}, after a failover or move that was under way")));
                 return Ok(false);

@@ -75,9 +75,14 @@ impl Inspector {
         self.agent.client.clone()
     }
 
-    /// This node, once the kubelet has seen it. `None` if the kubelet ends first.
-    pub async fn node(&self) -> Option<Arc<Node>> {
-        self.agent.node.subscribe().wait_for(Option::is_some).await.ok()?.clone()
+    /// This node, as the kubelet last saw it.
+    pub fn node(&self) -> tokio::sync::watch::Receiver<Option<Arc<Node>>> {
+        self.agent.node.subscribe()
+    }
+
+    /// Whether the kubelet stops its Pods because the node shuts down.
+    pub fn is_shutting_down(&self) -> bool {
+        self.agent.config.shutdown.is_asked()
     }
 
     /// A directory on the file system that has images and what containers write.

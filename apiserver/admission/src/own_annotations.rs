@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
-use api::local_path::{BACKUP_COMMAND, BACKUP_CONTAINER, TRANSFER};
+use api::local_path::{BACKUP_COMMAND, BACKUP_CONTAINER};
 use api::{Gvr, Object, Status, object};
 use apiserver_auth::user::GROUP_MASTERS;
 use apiserver_auth::{Attributes, Authorizer, Objects};
 use json::Value;
 use semantics::{compose, moves};
+use volume_api::transfer;
 
 use crate::{Operation, Plugin, Request};
 
@@ -47,6 +48,10 @@ fn is_pod(gvr: &Gvr) -> bool {
     gvr.group.is_empty() && gvr.resource == "pods"
 }
 
+fn is_volume(gvr: &Gvr) -> bool {
+    gvr.group.is_empty() && gvr.resource == "persistentvolumes"
+}
+
 /// Gives an annotation that the request sets its former value, or removes it if it had none.
 fn ignore(request: &mut Request<'_>, key: &str, why: &str) {
     let (old, new) = (annotation(request.old, key), annotation(request.object.as_ref(), key));
@@ -69,7 +74,7 @@ impl Plugin for OwnAnnotations {
 
     fn handles(&self, operation: Operation, gvr: &Gvr, subresource: &str) -> bool {
         matches!(operation, Operation::Create | Operation::Update)
-            && (subresource.is_empty() || (subresource == "status" && is_pod(gvr)))
+            && (subresource.is_empty() || (subresource == "status" && (is_pod(gvr) || is_volume(gvr))))
     }
 
     fn admit(&self, request: &mut Request<'_>, _: &dyn Objects) -> Result<(), Status> {
@@ -86,8 +91,9 @@ impl Plugin for OwnAnnotations {
     }
 
     fn validate(&self, request: &Request<'_>, objects: &dyn Objects) -> Result<(), Status> {
-        let transfer = annotation(request.object.as_ref(), TRANSFER);
-        if request.is("", "persistentvolumes") && transfer.is_some() && transfer != annotation(request.old, TRANSFER) {
+        let is_set =
+            |key| annotation(request.object.as_ref(), key).is_some_and(|it| Some(it) != annotation(request.old, key));
+        if is_volume(request.gvr) && [transfer::ANNOTATION, transfer::OUTCOME_ANNOTATION].into_iter().any(is_set) {
             self.require_for_transfer(request, objects)?;
         }
         let (new, old) = (request.object.as_ref().filter(|_| !request.namespace.is_empty()), request.old);
@@ -191,6 +197,20 @@ mod tests {
                     let found = refusal(plugin, Ask::update(target, with(key, "true"), json!({})), &Cluster::default());
                     assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{key}: {found}");
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn the_right_to_write_a_volume_does_not_start_a_transfer() {
+        let (patcher, cluster) = (OwnAnnotations(may(&[])), Cluster::default());
+        for target in ["persistentvolumes", "persistentvolumes/status"] {
+            for set in [transfer::ANNOTATION, transfer::OUTCOME_ANNOTATION].map(|key| with(key, "{}")) {
+                let refusal = |new: &Value, old: &Value| {
+                    refusal(&patcher, Ask::update(target, new.clone(), old.clone()), &cluster)
+                };
+                assert!(refusal(&set, &json!({})).contains("a transfer needs the right to delete"), "{target}");
+                assert_eq!(refusal(&set, &set) + &refusal(&json!({}), &set), "", "{target}");
             }
         }
     }

@@ -13,7 +13,6 @@ use crate::net::run;
 use crate::wait_for;
 
 const EXT4_GOING_FLAGS_NOLOGFLUSH: u32 = 2;
-nix::ioctl_read!(ext4_shutdown, b'X', 125, u32);
 
 /// A mounted disk. It stays mounted while this exists, also when its machine is off.
 pub struct Disk(File);
@@ -39,6 +38,6 @@ impl Disk {
     pub fn shut_down(&self) -> Result<()> {
         let mut flags = EXT4_GOING_FLAGS_NOLOGFLUSH;
         // SAFETY: the kernel reads one `u32`.
-        unsafe { ext4_shutdown(self.0.as_raw_fd(), &raw mut flags) }.map(drop).context("shut the disk down")
+        unsafe { crate::disk::shut_down(self.0.as_raw_fd(), &raw mut flags) }.map(drop).context("shut the disk down")
     }
 }

@@ -62,7 +62,9 @@ pub fn run(cluster: &Cluster, operation: Operation, roles: Roles, has_struck: &A
         Operation::Backup => repeat(&[save_backup()]),
         Operation::KeyRotation => repeat(&["secrets rotate-key".to_owned()]),
         Operation::Drain => {
-            let drain = format!("drain m{subject} --surge --with-volumes --ignore-daemonsets --force --timeout=20s");
+            let drain = format!(
+                "drain m{subject} --surge --with-volumes --allow-downtime --ignore-daemonsets --force --timeout=20s"
+            );
             retry("the drain", || cox(&drain))?;
             retry("the node to be uncordoned", || cox(&format!("uncordon m{subject}"))).map(drop)
         }

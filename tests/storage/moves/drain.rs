@@ -196,8 +196,6 @@ fn a_drain_undoes_an_interrupted_move_and_counts_pods_that_share_a_claim() {
     let mut drain = Running::start(&cluster);
     drain.read_until("Deployment default/app will be down");
     drain.read_until("2 Pods must stop together, and disruption budget app allows 1");
-    // The first copy stays connected meanwhile, although a silent side counts as gone after 30 s.
-    std::thread::sleep(std::time::Duration::from_secs(35));
     kubectl.kubectl(&["delete", "pdb", "app"]).unwrap();
     drain.read_until("node/m2 drained");
     assert!(drain.child.wait().unwrap().success(), "{}", drain.printed);

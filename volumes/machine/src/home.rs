@@ -11,6 +11,7 @@ use crate::{Action, Attempt, Call, Data, Flow, Halt, Health, Machine, Manner, Vi
 /// How often a volume is looked at while its home is in trouble. Reports of copies arrive only when they are asked for.
 const POLL: Duration = Duration::from_secs(1);
 const BLOCKED_POLL: Duration = Duration::from_secs(5);
+const UNDONE_PAUSE: Duration = Duration::from_secs(30);
 /// The result of a call is used at once, or not at all.
 const FRESH: Duration = Duration::from_secs(3);
 
@@ -36,6 +37,12 @@ impl Machine {
     /// Begins the transfer that is due, if there is one.
     fn begin(&self, view: &View) -> Flow<()> {
         let Some((goal, place)) = due(view)? else { return Ok(()) };
+        // Its cause may last. A node that shuts down has no time to wait.
+        if let Some(why) = view.volume.outcome.error.as_ref().filter(|_| goal == Goal::Handover)
+            && self.handover.is_some_and(|time| self.since(time) < UNDONE_PAUSE && !view.home().is_shutting_down)
+        {
+            return crate::fail(why);
+        }
         let call = Call::Check { goal, to: place.node.clone(), set: place.set.clone() };
         let checked = match (self.need(&call, Duration::MAX), self.attempts.iter().find(|it| it.call == call)) {
             (Err(Halt::Act(Action::Wait(left))), Some(Attempt { result: Err(why), .. })) => {
@@ -119,17 +126,22 @@ fn due(view: &View) -> Flow<Option<(Goal, &Place)>> {
     let Some(place) = volume.standby.place.as_ref().filter(|_| view.is_first && volume.is_bound) else {
         return Ok(None);
     };
-    let is_drained = home.is_cordoned && !view.pods.iter().any(|pod| pod.node == volume.node && !pod.is_terminating);
+    let mut pods = view.pods.iter().filter(|pod| pod.node == volume.node);
     if view.data == Data::Present {
-        let is_leaving = home.is_shutting_down || is_drained && !view.pods.is_empty();
-        let can_take = place.node != volume.node && transfer::obstacle(view, &place.node).is_none();
-        return Ok((is_leaving && can_take && volume.mode.is_some()).then_some((Goal::Handover, place)));
-    }
-    // The copy may lack what the app wrote last, and a node that was stopped on purpose is expected back.
-    let is_planned = (home.is_shutting_down || is_drained) && view.data != Data::Lost;
-    let is_automatic = standby::is_automatic(view) && !is_planned;
-    if !home.is_out_of_service && (!is_automatic || home.health == Health::Ready && view.data != Data::Lost) {
-        return Ok(None);
+        let is_drained = home.is_cordoned && !view.pods.is_empty() && pods.all(|pod| pod.is_terminating);
+        let is_due = (home.is_shutting_down || is_drained) && place.node != volume.node && volume.mode.is_some();
+        return match transfer::obstacle(view, &place.node).filter(|_| is_due) {
+            Some(why) => crate::fail(format!("node {} cannot take it: {why}", place.node)),
+            None => Ok(is_due.then_some((Goal::Handover, place))),
+        };
+    } else if !home.is_out_of_service {
+        if !standby::is_automatic(view) || home.health == Health::Ready && view.data != Data::Lost {
+            return Ok(None);
+        }
+        // The copy may lack what the app wrote last. The Pods of a dead node stay, because it cannot confirm their end.
+        if (home.is_shutting_down || home.is_cordoned && pods.next().is_none()) && view.data != Data::Lost {
+            return crate::fail("its node was drained or shut down, so the app waits for it");
+        }
     }
     let (place, copy) = standby::usable(view).map_err(|it| Halt::Fail(it.why))?;
     if home.is_out_of_service {
@@ -139,6 +151,6 @@ fn due(view: &View) -> Flow<Option<(Goal, &Place)>> {
     } else if standby::is_recent(view, place, copy) {
         Ok(Some((Goal::AutomaticFailover, place)))
     } else {
-        crate::fail(transfer::TOO_OLD)
+        transfer::too_old(view)
     }
 }

@@ -14,7 +14,7 @@ mod transfer;
 
 use std::time::Duration;
 
-use volume_api::transfer::{Location, Transfer};
+use volume_api::transfer::{Goal, Location, Transfer};
 
 pub use self::protocol::{Action, Call, Data, Health, Manner, Node, Pod, Reply, View, Volume};
 pub use self::standby::loss_seconds;
@@ -40,6 +40,8 @@ pub struct Machine {
     troubled: Option<Duration>,
     /// The beat of another driver, and since when it has had that value.
     beat: (u64, Duration),
+    /// When a handover was last seen.
+    handover: Option<Duration>,
     calling: Option<Call>,
     now: Duration,
 }
@@ -113,6 +115,7 @@ impl Machine {
         if phase != self.phase {
             (self.phase, self.entered, self.attempts, self.troubled) = (phase, now, Vec::new(), None);
         }
+        self.handover = if transfer.is_some_and(|it| it.goal == Goal::Handover) { Some(now) } else { self.handover };
         self.now = now;
     }
 

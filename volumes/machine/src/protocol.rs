@@ -10,6 +10,8 @@ use volume_api::transfer::{Chore, Goal, Location, Note, Outcome, Plan, Transfer}
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Volume {
     pub name: String,
+    pub namespace: String,
+    pub claim: String,
     /// A write succeeds only while the volume has this version.
     pub version: String,
     /// The name of its home, and what its node affinity calls that.
@@ -25,6 +27,11 @@ pub struct Volume {
 }
 
 impl Volume {
+    /// A command for a hint. `arguments` follow the claim, and start with a space.
+    pub(crate) fn command(&self, verb: &str, arguments: &str) -> String {
+        format!("`cox volume {verb} {}{arguments} -n {}`", self.claim, self.namespace)
+    }
+
     /// The write that gives it this transfer.
     pub(crate) fn with(&self, transfer: Transfer) -> Action {
         Action::Write(Box::new(Self { transfer: Some(transfer), ..self.clone() }))

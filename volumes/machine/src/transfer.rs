@@ -8,7 +8,6 @@ use volume_api::transfer::{CLIENT, Chore, Goal, Location, Method, Note, Outcome,
 use crate::lease::{DURATION, FENCING_TIME};
 use crate::{Action, Call, Data, Flow, Halt, Health, Machine, Manner, Reply, View, Volume, act, fail, home, standby};
 
-pub(crate) const TOO_OLD: &str = "the standby copy is too old\nhint: `cox volume failover CLAIM` uses it all the same";
 /// How long a call is repeated while the app is stopped, and while it runs.
 const HELD_TIMEOUT: Duration = Duration::from_secs(10);
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,7 +44,8 @@ impl Machine {
             return fail(format!("node {} is no longer cordoned", view.volume.node));
         } else if goal.is_failover() && view.data == Data::Present {
             let (node, to) = (&view.volume.node, view.volume.standby.place.as_ref().map_or("NODE", |it| &it.node));
-            return fail(format!("its node {node} is up\nhint: `cox volume move CLAIM {to}` loses nothing"));
+            let command = view.volume.command("move", &format!(" {to}"));
+            return fail(format!("its node {node} is up\nhint: {command} loses nothing"));
         }
         align(view, transfer)?;
         let mut next = transfer.clone();
@@ -90,14 +90,23 @@ impl Machine {
                 };
                 (to, set) = (&place.node, &place.set);
             }
+            // Its disk may only be busy.
+            _ if home.health == Health::Ready
+                && view.data == Data::Unknown
+                && self.since(self.entered) < HELD_TIMEOUT =>
+            {
+                return self.pause();
+            }
             Goal::Restore { is_confirmed, .. } if view.data != Data::Present => {
                 // The standby would be updated to the new content, and it may be the last copy of the old.
                 match standby::usable(view) {
                     Ok((place, copy)) => {
                         return fail(format!(
-                            "node {} has a standby copy that is {} s old, which this would overwrite\nhint: run `cox \
-                             volume failover CLAIM`; a restore after that keeps its data",
-                            place.node, copy.age_seconds
+                            "node {} has a standby copy that is {} s old, which this would overwrite\nhint: run {}; a \
+                             restore after that keeps its data",
+                            place.node,
+                            copy.age_seconds,
+                            view.volume.command("failover", "")
                         ));
                     }
                     Err(none) if !none.is_certain => return fail(none.why),
@@ -113,8 +122,10 @@ impl Machine {
             Goal::Restore { .. } | Goal::Move | Goal::Drain | Goal::Handover => {}
         }
         let check = Call::Check { goal: transfer.goal, to: to.clone(), set: set.to_owned() };
-        if transfer.goal == Goal::Drain {
-            // Like an eviction, it waits for as long as it takes, so the check comes afterwards.
+        if transfer.goal == Goal::Drain && home.is_shutting_down {
+            return fail(format!("node {name} is shutting down"));
+        } else if transfer.goal == Goal::Drain && view.data == Data::Present {
+            // Like an eviction, it waits for as long as it takes, so the check comes afterwards. A failover must not.
             self.budgets(view, transfer, Duration::MAX)?;
         }
         Ok(start(view, transfer.clone(), self.need(&check, Duration::ZERO)?.0))
@@ -255,7 +266,7 @@ impl Machine {
             // The node of the copy may have restarted, and have renewed the lease again.
             let has_ended = |copy: &CopyStatus| copy.renewed_seconds_ago.is_none_or(|ago| ago > DURATION.as_secs());
             match copy.filter(|(_, copy)| !is_automatic || has_ended(copy)) {
-                Some((place, copy)) if is_automatic && !standby::is_recent(view, place, copy) => return fail(TOO_OLD),
+                Some((place, copy)) if is_automatic && !standby::is_recent(view, place, copy) => return too_old(view),
                 Some(_) => {}
                 None if self.since(self.entered) < FENCING_TIME + HELD_TIMEOUT => return self.pause(),
                 None if is_back => return fail(format!("node {home} is back, and keeps the volume")),
@@ -268,6 +279,10 @@ impl Machine {
     }
 }
 
+pub(crate) fn too_old<T>(view: &View) -> Flow<T> {
+    fail(format!("the standby copy is too old\nhint: {} uses it all the same", view.volume.command("failover", "")))
+}
+
 /// Why a node takes no volume, whatever its Pods are.
 pub(crate) fn obstacle(view: &View, node: &str) -> Option<&'static str> {
     match view.node(node) {
@@ -278,7 +293,8 @@ pub(crate) fn obstacle(view: &View, node: &str) -> Option<&'static str> {
 
 fn require_both(view: &View, transfer: &Transfer) -> Flow<()> {
     let home = Some(&view.volume.node).filter(|_| !transfer.plan.is_home_lost);
-    match home.into_iter().chain([&transfer.to]).find(|node| !view.node(node).health.may_respond()) {
+    let target = Some(&transfer.to).filter(|node| view.node(node).health != Health::Ready);
+    match home.filter(|node| !view.node(node).health.may_respond()).or(target) {
         Some(node) => fail(format!("node {node} is not Ready")),
         None => Ok(()),
     }
@@ -365,7 +381,7 @@ fn commit(old: &Volume, transfer: &Transfer, time: i64) -> Action {
     let (mut volume, mut next) = (old.clone(), transfer.clone());
     let member = plan.members.iter().find(|member| member.volume == old.name).cloned().unwrap_or_default();
     (volume.node, volume.hostname, volume.path) = (to.clone(), plan.hostname.clone(), member.path);
-    let (claim, mut tasks) = (member.claim, vec![(to, Task::Claim), (to, Task::Keep)]);
+    let (claim, mut tasks) = (&old.claim, vec![(to, Task::Claim), (to, Task::Keep)]);
     if from != to && !plan.is_home_lost {
         let sets_aside = transfer.sets_aside || plan.method == Method::Upload;
         tasks.push((from, Task::Discard { sets_aside, is_spare: false }));

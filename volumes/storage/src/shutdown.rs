@@ -40,10 +40,16 @@ pub(crate) async fn hand_over(kubelet: Inspector) {
     }
 }
 
-/// Removes the record of the last shutdown.
+/// Removes the record of an earlier shutdown, also one that a restore of the cluster brings back.
 pub(crate) async fn forget(kubelet: &Inspector) {
-    let is_recorded = kubelet.node().await.is_some_and(|node| node.annotations().contains_key(SHUTDOWN_ANNOTATION));
-    while is_recorded && !annotate(kubelet, None).await {
+    let mut node = kubelet.node();
+    while node
+        .wait_for(|it| it.as_ref().is_some_and(|it| it.annotations().contains_key(SHUTDOWN_ANNOTATION)))
+        .await
+        .is_ok()
+        && !kubelet.is_shutting_down()
+    {
+        annotate(kubelet, None).await;
         sleep(START_TIMEOUT).await;
     }
 }

@@ -66,7 +66,7 @@ async fn execute(connection: &Connection, action: &VolumeAction, backup: &Waitin
     let transfer = async |claim: &str, goal: Goal, node: &str| {
         let done =
             Follower::new(client.clone(), namespace, &observer).run(claim, goal, node, None, interrupted()).await;
-        done.map(drop).map_err(|error| with_names(&error, claim, namespace))
+        done.map(drop)
     };
     let replacement =
         |claim, node, is_confirmed| Replacement { client, namespace, claim, node, is_confirmed, observer: &observer };
@@ -102,11 +102,6 @@ fn interrupted() -> LocalBoxFuture<'static, anyhow::Error> {
     })
 }
 
-/// Completes the commands in the servers' hints.
-fn with_names(error: &anyhow::Error, claim: &str, namespace: &str) -> anyhow::Error {
-    anyhow!(client::error::message(&**error).replace(" CLAIM", &format!(" -n {namespace} {claim}")))
-}
-
 async fn restore(replacement: &Replacement<'_>, args: &RestoreArgs, backup: Waiting) -> Result<()> {
     let namespace = replacement.namespace;
     let (claim, from) = (&args.claim, args.from.clone().unwrap_or_else(|| format!("{namespace}/{}", args.claim)));
@@ -119,7 +114,6 @@ async fn restore(replacement: &Replacement<'_>, args: &RestoreArgs, backup: Wait
         Ok(sender.send(opened.extract(&found, volume, sink).context("read the backup")?)?)
     });
     let replaced = replacement.run(Some(PersistentVolumeClaim::of(&template)), content).await;
-    let replaced = replaced.map_err(|error| with_names(&error, claim, namespace));
     let node = replaced.with_context(|| format!("cannot restore claim {claim}"))?;
     notes.try_iter().flatten().for_each(|text| note(&format!("note: {text}")));
     print(&format!("restored claim {claim} on {node}, as it was {} ago", crate::backup::age(created)))
@@ -148,6 +142,6 @@ async fn abandon(replacement: &Replacement<'_>) -> Result<()> {
         let attributes = Attributes { mode: 0o777, modified: now, accessed: now, ..Attributes::default() };
         Ok(sink.add(&Entry { path: volume.into(), kind: Kind::Directory, attributes }, &mut io::empty())?)
     });
-    let node = replacement.run(None, empty).await.map_err(|error| with_names(&error, claim, namespace))?;
+    let node = replacement.run(None, empty).await?;
     print(&format!("claim {claim} has an empty volume on {node}"))
 }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use client::volumes;
@@ -26,10 +27,11 @@ use crate::transfers::fit::{Fit, ignore_neighbours};
 /// How many nodes are asked for their free disk space, the best first.
 const MAX_CANDIDATES: usize = 16;
 /// How long the scheduler's verdict counts, at most. A failover asks again.
-const VERDICT_SECONDS: i64 = 300;
+const FITS_LIFETIME: Duration = Duration::from_mins(30);
+const OBSTACLE_LIFETIME: Duration = Duration::from_mins(2);
 const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
 /// A walk of many files can take long.
-const MEASURE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a node has not been Ready.
 pub(super) fn unready_seconds(node: &Node, now: i64) -> i64 {
@@ -47,12 +49,9 @@ pub(super) enum Verdict {
     Never(String),
 }
 
-/// The recent verdicts, by a hash of what they mostly depend on. Each one would otherwise cost a list of the cluster.
-#[derive(Default)]
-pub(super) struct Verdicts {
-    period: i64,
-    known: HashMap<u64, Verdict>,
-}
+/// The recent verdicts and when they expire, by a hash of what they mostly depend on. Each one would otherwise cost a
+/// list of the cluster.
+pub(super) type Verdicts = HashMap<u64, (Verdict, Instant)>;
 
 fn fingerprint(demand: &Demand<'_>, node: view::Node<'_>) -> u64 {
     let there = demand.pods.iter().map(view::Pod::of).filter(|pod| pod.spec().node_name() == node.metadata().name());
@@ -76,16 +75,9 @@ impl Controller {
         node: view::Node<'_>,
         fit: &mut Option<Fit>,
     ) -> Result<Verdict> {
-        let (key, period) = (fingerprint(demand, node), jiff::Timestamp::now().as_second() / VERDICT_SECONDS);
-        let known = {
-            let mut verdicts = self.verdicts.lock();
-            if std::mem::replace(&mut verdicts.period, period) != period {
-                verdicts.known = HashMap::new();
-            }
-            verdicts.known.get(&key).cloned()
-        };
-        if let Some(known) = known {
-            return Ok(known);
+        let key = fingerprint(demand, node);
+        if let Some((known, _)) = self.verdicts.lock().get(&key).filter(|(_, expiry)| *expiry > Instant::now()) {
+            return Ok(known.clone());
         }
         let namespace = demand.users.first().map_or("", |pod| pod.metadata().namespace());
         let volume_of = |claim: &str| {
@@ -115,7 +107,10 @@ impl Controller {
                 Some(why) => Verdict::Never(why),
             },
         };
-        self.verdicts.lock().known.insert(key, verdict.clone());
+        let (mut verdicts, lifetime) =
+            (self.verdicts.lock(), if verdict == Verdict::Fits { FITS_LIFETIME } else { OBSTACLE_LIFETIME });
+        verdicts.retain(|_, (_, expiry)| *expiry > Instant::now());
+        verdicts.insert(key, (verdict.clone(), Instant::now() + lifetime));
         Ok(verdict)
     }
 

@@ -98,8 +98,13 @@ impl Controller {
                 is_automatic: views.iter().all(|volume| mode_of(*volume) == Some(Mode::Automatic)),
                 servers: self.context.nodes.filter(|node| node.labels().contains_key(views::CONTROL_PLANE_LABEL)).len(),
             };
-            self.decide(&mut members, &views, &demand, place).await?;
-            self.save(&mut members).await?;
+            // The nodes need their assignments also while the scheduler cannot be asked.
+            match self.decide(&mut members, &views, &demand, place).await {
+                Ok(()) => self.save(&mut members).await?,
+                Err(error) => {
+                    tracing::warn!(volume = names[0], error = client::error::message(&*error), "cannot place a standby")
+                }
+            }
         }
         self.exchange(&mut members, &views, home).await?;
         let owned: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();

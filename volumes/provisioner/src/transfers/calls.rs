@@ -114,14 +114,15 @@ impl Worker {
         let (kubelets, id) = (self.kubelets().await?, if id.is_empty() { &uuid::Uuid::nil().to_string() } else { id });
         let (found, query) = (self.inspect(volume, node, false).await?, naming_one(volume, id));
         ensure!(found.pods.is_empty(), "a Pod on node {node} still has the former data mounted");
-        if found.exists {
-            kubelets.call::<Changed>(node, MARK, &query).await?;
-        } else if let Some(failure) = found.failure {
-            anyhow::bail!("node {node}: {failure}");
-        }
+        found.failure.map_or(Ok(()), |why| Err(anyhow::anyhow!("node {node}: {why}")))?;
+        // The node refuses this after a `discard`, also one that has failed.
+        let marked = if found.exists { kubelets.call::<Changed>(node, MARK, &query).await.map(drop) } else { Ok(()) };
         // An earlier attempt may have set the data aside without recording where.
         let discarded: Changed =
             kubelets.call(node, DISCARD, &query.with("aside", &true).with("earlier", &true)).await?;
+        if marked.is_err() && self.inspect(volume, node, false).await?.exists {
+            marked?;
+        }
         let mut known = seen.view.members().flat_map(|member| &member.standby.former);
         Ok(Reply { aside: discarded.aside.filter(|path| known.all(|it| it.path != *path)), ..Reply::default() })
     }

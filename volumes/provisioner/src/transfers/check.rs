@@ -78,6 +78,14 @@ impl Worker {
         let related = related.iter().filter_map(|claim| find(claim)).collect();
         let scene = Scene { seen, nodes, local, related, pods: &pods };
 
+        // A restore of the cluster can point the volume at a node that it has left since.
+        if goal == Goal::AutomaticFailover
+            && view.data == Data::Lost
+            && self.inspect(&self.name, &view.volume.node, false).await?.failure.is_none()
+            && self.holder(&scene).await.is_some()
+        {
+            bail!(self.explain_loss(&scene).await);
+        }
         let (members, method) = match goal {
             Goal::Restore { .. } => (scene.members(|_| false), Method::Upload),
             Goal::Failover | Goal::AutomaticFailover => {
@@ -240,15 +248,22 @@ impl Worker {
         Ok(())
     }
 
+    /// Another Ready node that has the volume's directory.
+    async fn holder<'a>(&self, scene: &Scene<'a>) -> Option<&'a str> {
+        for node in scene.nodes.iter().map(Node::of).filter(|node| node.is_ready()).map(|node| node.metadata().name()) {
+            if node != scene.seen.view.volume.node
+                && self.inspect(&self.name, node, false).await.is_ok_and(|it| it.exists)
+            {
+                return Some(node);
+            }
+        }
+        None
+    }
+
     /// Why the volume cannot be copied from its node, and what can be done instead.
     async fn explain_loss(&self, scene: &Scene<'_>) -> String {
         let (view, claim, namespace) = (&scene.seen.view, scene.seen.claim(), &scene.seen.namespace);
-        let (home, mut holder) = (&view.volume.node, None);
-        for node in scene.nodes.iter().map(Node::of).filter(|node| node.is_ready()).map(|node| node.metadata().name()) {
-            if node != home && self.inspect(&self.name, node, false).await.is_ok_and(|found| found.exists) {
-                holder = Some(node);
-            }
-        }
+        let (home, holder) = (&view.volume.node, self.holder(scene).await);
         let (problem, first) = match (view.home().health, view.data) {
             (Health::Gone, _) => ("was deleted\nhint:", String::new()),
             (_, Data::Unknown) => {

@@ -19,8 +19,8 @@ use anyhow::Result;
 use client::objects::{Objects, with_query};
 use client::watch::{Config, Event};
 use client::{Api, EventType, Informer, Recorder};
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
 use json::Value;
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use tokio::sync::{Notify, watch};
@@ -38,6 +38,9 @@ use self::view::Seen;
 pub const USER: &str = "system:cox:volumes";
 const VOLUMES: &str = "/api/v1/persistentvolumes";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The client for the kubelets is replaced long before its certificate expires.
+const CLIENT_LIFETIME: Duration = Duration::from_hours(1);
+const CHORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait after a read or a write has failed.
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -56,7 +59,8 @@ pub struct Server {
 struct Shared {
     server: Arc<Server>,
     api: Objects,
-    kubelets: tokio::sync::OnceCell<kube::Client>,
+    /// With the time when it was created.
+    kubelets: tokio::sync::Mutex<Option<(Instant, kube::Client)>>,
     recorder: Recorder,
     nodes: Informer<Node>,
     /// Those volumes as the watch last reported them, by name.
@@ -183,6 +187,8 @@ struct Worker {
     is_driving: AtomicBool,
     /// What the next beat reports as [`Transfer::received`].
     received: AtomicU64,
+    /// The write that leaves a volume without work ends its worker, which must still record its event.
+    writing: tokio::sync::Mutex<()>,
     last_warning: parking_lot::Mutex<String>,
 }
 
@@ -195,16 +201,28 @@ impl Worker {
             changed: Arc::clone(&changed),
             is_driving: AtomicBool::new(false),
             received: AtomicU64::new(0),
+            writing: Default::default(),
             last_warning: Default::default(),
         };
-        let run: BoxFuture<'static, _> =
-            Box::pin(async move { tokio::join!(worker.step_forever(), worker.beat_forever()) });
-        task::spawn(stop.clone().run_until_cancelled_owned(run));
+        let stopped = stop.clone().cancelled_owned();
+        let run: BoxFuture<'static, ()> = Box::pin(async move {
+            tokio::select! {
+                () = worker.step_forever() => {}
+                () = worker.beat_forever() => {}
+                _ = stopped.then(|()| worker.writing.lock()) => {}
+            }
+        });
+        task::spawn(run);
         Running { changed, _stop: stop.drop_guard() }
     }
 
     async fn kubelets(&self) -> Result<Kubelets> {
-        Ok(Kubelets(self.shared.kubelets.get_or_try_init(&self.shared.server.connect).await?.clone()))
+        let mut known = self.shared.kubelets.lock().await;
+        let fresh = match known.take().filter(|(created, _)| created.elapsed() < CLIENT_LIFETIME) {
+            Some(fresh) => fresh,
+            None => (Instant::now(), (self.shared.server.connect)().await?),
+        };
+        Ok(Kubelets(known.insert(fresh).1.clone()))
     }
 
     async fn step_forever(&self) {
@@ -245,6 +263,15 @@ impl Worker {
                 (home.clone(), Box::pin(self.shared.api.watch(&path, Config::default())))
             });
             let (_, pods) = pod_changes.insert((home.clone(), pods));
+            let is_relevant = |event: &Event<client::objects::Watched>| {
+                std::future::ready(match event {
+                    Event::Apply(pod) | Event::Delete(pod) => {
+                        seen.pods.iter().any(|it| it["metadata"]["uid"] == pod.value["metadata"]["uid"])
+                    }
+                    event => matches!(event, Event::InitDone),
+                })
+            };
+            let mut pods = pods.filter(is_relevant);
             tokio::select! {
                 () = sleep(wait) => {}
                 () = self.changed.notified() => {}
@@ -256,19 +283,23 @@ impl Worker {
 
     /// `None` if the transfer was cancelled, or taken over, before the call has ended.
     async fn call_unless_deposed(&self, seen: &Seen, call: &Call) -> Option<Result<volume_machine::Reply, String>> {
+        let is_chore = matches!(call, Call::Chore(_) | Call::SetAside { .. });
         let deposed = async {
-            loop {
+            while seen.view.volume.transfer.is_some() {
                 self.changed.notified().await;
-                if seen.view.volume.transfer.is_some() && matches!(self.own_transfer().await, Ok(None)) {
+                if matches!(self.own_transfer().await, Ok(None)) {
                     return;
                 }
             }
+            std::future::pending().await
         };
         let result = tokio::select! {
             result = self.call(seen, call) => result.map_err(|error| client::error::message(&*error)),
             () = deposed => return None,
+            // The node goes on with a large directory by itself, and a failover must not wait for that.
+            () = sleep(CHORE_TIMEOUT), if is_chore => Err("timeout".to_owned()),
         };
-        if let (Err(why), Call::Chore(_) | Call::SetAside { .. }) = (&result, call) {
+        if let Some(why) = result.as_ref().err().filter(|_| is_chore) {
             self.warn(None, &format!("cannot clean up after a transfer yet: {why}"));
         }
         Some(result)
@@ -302,7 +333,9 @@ impl Worker {
         let text = text.replace("\nhint: ", "; ");
         if std::mem::replace(&mut *self.last_warning.lock(), text.clone()) != text {
             tracing::warn!(volume = self.name, "{text}");
-            seen.inspect(|seen| self.record(&seen.stored[0], EventType::Warning, "StandbyFailed", text));
+            for volume in seen.iter().flat_map(|seen| &seen.mates) {
+                self.record(volume, EventType::Warning, "StandbyFailed", text.clone());
+            }
         }
     }
 

@@ -32,6 +32,8 @@ pub(super) struct Seen {
     pub view: View,
     /// In the order of [`View::members`].
     pub stored: Vec<Value>,
+    /// The volumes that share its standby copy, including itself.
+    pub mates: Vec<Value>,
     pub pods: Vec<Value>,
     /// Of the claim. It is empty unless both are valid names, which the API does not check in a volume.
     pub namespace: String,
@@ -99,6 +101,8 @@ impl Shared {
         let (metadata, hostname) = (volume.metadata(), objects::hostname_of(volume).to_owned());
         Ok(Volume {
             name: metadata.name().to_owned(),
+            namespace: volume.spec().claim_ref().namespace().to_owned(),
+            claim: volume.spec().claim_ref().name().to_owned(),
             version: metadata.resource_version().to_owned(),
             node: self.home_of(volume).map_or_else(|| hostname.clone(), |node| node.name_any()),
             hostname,
@@ -169,7 +173,7 @@ impl Worker {
             it.status().phase() == Some(VolumePhase::Bound) && it.spec().claim_ref().namespace() == namespace
         });
         let claims: Vec<String> = users.map(|it| it.spec().claim_ref().name().to_owned()).collect();
-        let mut seen = Seen { view, stored, pods: Vec::new(), namespace };
+        let mut seen = Seen { view, stored, mates, pods: Vec::new(), namespace };
         self.ask_nodes(&mut seen.view).await;
         seen.pods = shared.api.list(&seen.path_of("pods")).await.context("list the Pods")?;
         seen.pods.retain(|pod| claims.iter().any(|claim| objects::uses(Pod::of(pod), claim)));
@@ -204,9 +208,20 @@ impl Worker {
 
     /// Stores a member, and tells the user what has become of it.
     pub(super) async fn write(&self, seen: &Seen, after: &Volume) -> Result<()> {
+        let _writing = self.writing.lock().await;
         let found = seen.view.members().zip(&seen.stored).find(|(it, _)| it.name == after.name);
         let (before, stored) = found.context("the volume was not read")?;
-        self.shared.store(before, after).await?;
+        if let Err(error) = self.shared.store(before, after).await {
+            // A view can take as long as the time between two of this server's own beats.
+            let now = self.own_transfer().await?.filter(|_| client::error::has_code(&*error, 409));
+            let beaten = |it: &Volume, now: &Volume| {
+                let (mut it, beat) = (Volume { version: now.version.clone(), ..it.clone() }, now.transfer.as_ref()?);
+                it.transfer.iter_mut().for_each(|it| (it.beat, it.received) = (beat.beat, beat.received));
+                Some(it)
+            };
+            let Some(now) = now.filter(|now| beaten(before, now).as_ref() == Some(now)) else { return Err(error) };
+            self.shared.store(&now, &beaten(after, &now).ok_or(error)?).await?;
+        }
         for former in
             after.standby.former.iter().filter(|it| !it.path.is_empty() && !before.standby.former.contains(it))
         {

@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::io::Read;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -44,14 +45,21 @@ impl Copies<'_> {
         self.host.memory.check(self.volume, self.id)
     }
 
-    /// How the volume's disk has failed, if it has. A cached directory can still be read then, but not synced.
+    /// How the volume's disk has failed, if it has. A cached directory can still be read then, but not changed.
     pub fn disk_failure(&self) -> Option<String> {
         use nix::libc::{EIO, ENODEV, ENXIO, EROFS, EUCLEAN};
         let mut failure = None;
         // One failed call is no dead disk.
         for _ in 0..PROBES {
             std::thread::sleep(if failure.is_some() { PROBE_PAUSE } else { Duration::ZERO });
-            let error = fs::File::open(self.path()).and_then(|volume| volume.sync_data()).err()?;
+            let error = fs::File::open(self.path()).map_or_else(
+                |error| error,
+                |volume| {
+                    // SAFETY: the name is a C string. No file has that attribute, so this fails, and writes nothing.
+                    unsafe { nix::libc::fremovexattr(volume.as_raw_fd(), c"user.coxswain.probe".as_ptr()) };
+                    std::io::Error::last_os_error()
+                },
+            );
             [EIO, ENODEV, ENXIO, EROFS, EUCLEAN].contains(&error.raw_os_error()?).then_some(())?;
             failure = Some(format!("the disk of {} has failed: {error}", self.path().display()));
         }

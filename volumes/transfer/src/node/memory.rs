@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Semaphore;
 
 use super::standby::{Assigned, Progress};
-use super::{MAX_OPERATIONS, WAIT, peer};
+use super::{MAX_OPERATIONS, peer};
 
 /// The oldest ended transfer is forgotten when there are more.
 const MAX_ENDED: usize = 1024;
@@ -70,9 +70,9 @@ impl Memory {
     }
 
     /// Admits one operation that changes these volumes, until the result is dropped. Blocks.
-    pub(super) fn lock<'a>(&'a self, volumes: &'a [String]) -> Result<impl Sized + 'a> {
+    pub(super) fn lock<'a>(&'a self, volumes: &'a [String], wait: Duration) -> Result<impl Sized + 'a> {
         let mut busy = self.busy.lock();
-        let waited = self.freed.wait_while_for(&mut busy, |busy| busy.iter().any(|it| volumes.contains(it)), WAIT);
+        let waited = self.freed.wait_while_for(&mut busy, |busy| busy.iter().any(|it| volumes.contains(it)), wait);
         ensure!(!waited.timed_out(), "another transfer of volume {} is still running", volumes.join(" or "));
         busy.extend_from_slice(volumes);
         Ok(task::defer(|| {

@@ -121,11 +121,13 @@ pub async fn serve(host: Host, request: Request, client: &str, channel: &Arc<Cha
             }
         }
     }
+    // All servers send these and repeat them, so they must not keep the slots.
+    let wait = if [KEEP, DISCARD].contains(&route) { SLOT_TIMEOUT / 2 } else { WAIT };
     let (own, input) = (Arc::clone(channel), Arc::clone(&source));
     let work = in_thread(Box::new(move || {
         let (_slot, query) = (slot, &request.query);
         let all: Vec<_> = volumes.iter().map(|volume| Copies { host: &host, volume, id: query.text("id") }).collect();
-        let _lock = is_change.then(|| memory.lock(&volumes)).transpose()?;
+        let _lock = is_change.then(|| memory.lock(&volumes, wait)).transpose()?;
         let outcome = match &*request.route {
             PROMOTE => mirror::promote(&all, query.text("set"), query.text("exact") == "true"),
             WRITE | PULL => receive(&all[0], query.text("clone"), &own, &input),

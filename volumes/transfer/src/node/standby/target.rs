@@ -150,7 +150,8 @@ pub(super) async fn renew(host: &Host, set: &str, lease: &str, client: &str) -> 
     let granted = tokio::fs::read_to_string(dir_of(host, set).join(LEASE)).await;
     let granted = util::fs::optional(granted).context("read the lease")?;
     ensure!(granted.is_some_and(|granted| granted == format!("{lease} {client}")), "{client} does not hold the lease");
-    update(host, set, |progress| progress.renewed = Some(Instant::now()));
+    // After a restart, this may come before the assignment.
+    host.memory.sets.lock().entry(set.to_owned()).or_default().renewed = Some(Instant::now());
     Ok(())
 }
 
@@ -270,7 +271,9 @@ impl Drop for Borrowed<'_> {
         if let Some(progress) = sets.get_mut(self.set) {
             (progress.is_open, progress.borrowers) = (false, progress.borrowers - 1);
         }
-        sets.retain(|_, progress| progress.target.is_some() || progress.is_open || progress.borrowers > 0);
+        sets.retain(|_, progress| {
+            progress.target.is_some() || progress.renewed.is_some() || progress.is_open || progress.borrowers > 0
+        });
         self.memory.closed.notify_all();
     }
 }
@@ -279,7 +282,7 @@ pub(super) fn remove(host: &Host, set: &str) -> Result<()> {
     let borrowed = Borrowed::acquire(host, set)?;
     update(host, set, |progress| {
         progress.stop();
-        (progress.target, progress.verified) = (None, None);
+        (progress.target, progress.verified, progress.renewed) = (None, None, None);
     });
     // What a power cut leaves of it must not pass for a copy.
     let removed = borrowed.dir.with_extension("removed");
