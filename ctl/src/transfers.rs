@@ -1,5 +1,5 @@
-//! Requests the move, failover or restore of a `local-path` claim, and follows it. The servers perform it, so it goes on
-//! if the client ends.
+//! Requests the move, failover or restore of a `local-path` claim, and follows it. The servers perform it, so it goes
+//! on if the client ends.
 
 use std::time::Duration;
 
@@ -225,7 +225,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Returns false if the volume has left its lost or drained node meanwhile, so that there is nothing left to ask for.
+    /// Returns false if the volume has left its lost or drained node meanwhile, so that nothing is left to ask for.
     async fn request(&self, name: &str, id: &str, goal: Goal, to: &str) -> Result<bool> {
         let (first, mut has_waited) = (read(&self.api, name).await?, false);
         loop {

@@ -118,7 +118,12 @@ fn add_oddities(volume: &Path) {
 
 /// Every name with its type, owner, mode, time, links and size, whether it is sparse, and the files' checksums.
 fn fingerprint(dir: &Path) -> String {
-    let list = "find . -printf '%p %y %U:%G %m %T@ %n %l\\n' | sort; find . -type f -printf '%p %s\\n' | sort";
+    format!("{}{}", content(dir), shell(dir, "find . -printf '%p %n\\n' | sort"))
+}
+
+/// Without the numbers of links, since a new copy shares its files with the mirror until the move has ended.
+fn content(dir: &Path) -> String {
+    let list = "find . -printf '%p %y %U:%G %m %T@ %l\\n' | sort; find . -type f -printf '%p %s\\n' | sort";
     shell(dir, &format!("{list}; find . -name sparse -printf '%b\\n'; find . -type f | sort | xargs sha256sum"))
 }
 
@@ -159,7 +164,7 @@ fn postgres_moves_and_returns_from_a_backup_after_its_node_is_destroyed() {
     std::thread::scope(|scope| {
         let moving = scope.spawn(|| cluster.cox("volume move data-db-0 m3", true, &["Pod db-0 runs on m3"]));
         wait_for("the copy", TIMEOUT, || Ok((!point.exists() || moving.is_finished()).then_some(()))).unwrap();
-        let copies = (!moving.is_finished()).then(|| [&on_m2, &on_m3].map(|copy| fingerprint(copy)));
+        let copies = (!moving.is_finished()).then(|| [&on_m2, &on_m3].map(|copy| content(copy)));
         drop(fs::remove_file(point.with_extension("reached")));
         let printed = moving.join().unwrap();
         assert!(!printed.contains("warning") && !printed.contains("cannot reach"), "{printed}");
@@ -167,6 +172,7 @@ fn postgres_moves_and_returns_from_a_backup_after_its_node_is_destroyed() {
         assert!(original == copy && copy.contains("PG_VERSION"), "{original}\n{copy}");
     });
     assert!(!on_m2.exists());
+    assert_eq!(fingerprint(&on_m3.join("odd")), oddities);
     cluster.wait_output("db-0", &psql("SELECT sum(n) FROM t"), "1\n");
 
     let backup = cluster.machines.home().join("backup").display().to_string();

@@ -134,7 +134,7 @@ pub struct Standby {
     pub interval_seconds: u64,
     /// The age of the whole copy. `None` if there is none, or if its node does not respond and its time is unknown.
     pub age_seconds: Option<u64>,
-    /// The most that a failover would lose, if the volume's node or disk is lost. Unlike the age, it does not grow then.
+    /// The most that a failover would lose, if the volume's node or disk is lost. Unlike the age, it stays then.
     pub loss_seconds: Option<u64>,
     /// Whether the copy's node has responded.
     pub is_reachable: bool,

@@ -1,5 +1,5 @@
-//! `POST /transfer/OPERATION` for volumes, and `POST /stream/OPERATION` for images, builds and backup commands: hands an
-//! upgraded connection to the kubelet's [`Extension`](crate::Extension).
+//! `POST /transfer/OPERATION` for volumes, and `POST /stream/OPERATION` for images, builds and backup commands: hands
+//! an upgraded connection to the kubelet's [`Extension`](crate::Extension).
 //!
 //! It takes only `POST`, so that reading a volume needs `create` on `nodes/proxy`, as running a command in any Pod of
 //! the node does. Monitoring tools often have `get`.

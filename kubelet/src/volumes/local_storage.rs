@@ -40,7 +40,7 @@ pub trait LocalStorage: Debug + Send + Sync {
     /// Runs while the kubelet does. It erases deleted volumes before a disk reaches an eviction threshold.
     fn run(self: Arc<Self>, kubelet: crate::Inspector) -> BoxFuture<'static, ()>;
 
-    /// Runs while a shutdown of the node stops its Pods. It ends when the volumes that can go to another node have gone.
+    /// Runs while a shutdown of the node stops its Pods. It ends when the volumes that can leave have left.
     fn hand_over(&self, _kubelet: crate::Inspector) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }

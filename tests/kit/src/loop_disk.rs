@@ -23,7 +23,8 @@ pub fn visible(machine: &Machine, path: &std::path::Path) -> Result<PathBuf> {
 }
 
 impl Disk {
-    /// Mounts the machine's disk at `storage/` in its data directory, which replays the journal. The first call makes it.
+    /// Mounts the machine's disk at `storage/` in its data directory, which replays the journal. The first call
+    /// makes the disk.
     pub fn mount(machine: &Machine) -> Result<Self> {
         let (image, storage) = (machine.dir.join("disk"), machine.data().join("storage"));
         // The same loop device would bring back the file system that was shut down.

@@ -61,8 +61,8 @@ impl Site {
         Self::start_on(cox.as_ref(), size, engines, None)
     }
 
-    /// As [`Self::start`]. The agents' volumes are on disks that lose what is not synced in a power cut, and that the test
-    /// does not see at [`Self::directory`].
+    /// As [`Self::start`]. The agents' volumes are on disks that lose what is not synced in a power cut, and that the
+    /// test does not see at [`Self::directory`].
     pub fn start_with_disks(cox: impl AsRef<Path>, size: Size, engines: &[Engine]) -> Result<Self> {
         Self::start_on(cox.as_ref(), size, engines, Some(BTreeMap::new()))
     }

@@ -14,18 +14,12 @@ use crate::COX;
 const APP: App = App::new("app", Engine::Counter);
 const TWO_AGENTS: Size = Size { servers: 1, agents: 2 };
 
-/// Checks that the app has moved with every commit, and prints for how long it was stopped.
-fn check_handed_over(site: &Site, app: &App, number: usize, cause: &str) -> Result<()> {
-    check_moved(site, app, number)?;
-    let history = site.log(app).history()?;
-    let (old, new) = history.last_change()?;
-    println!("{cause}: {} was stopped for {:.2} s", app.name, new.started - old.stopped.unwrap_or_default());
-    let is_clean = || {
-        let list = site.cox("volume list")?;
-        ensure!(!list.lines().any(|line| line.starts_with(&format!("default/{}", app.name))), "{list}");
-        Ok(site.reports(app)?.iter().all(|it| it["state"]["former"] == json!([])).then_some(()))
-    };
-    wait_for("no data to be left", TIMEOUT, is_clean)
+/// The paths of the app's data that was set aside, by `cox volume list`, and the former data that its volumes record.
+fn left_over(site: &Site, app: &App) -> Result<(Vec<String>, Vec<Value>)> {
+    let (list, claim) = (site.cox("volume list")?, format!("default/{}", app.name));
+    let paths = list.lines().filter(|line| line.starts_with(&claim)).filter_map(|line| line.split(' ').next_back());
+    let former = site.reports(app)?.iter().map(|it| it["state"]["former"].clone()).collect();
+    Ok((paths.map(str::to_owned).collect(), former))
 }
 
 /// With the longest interval, only a handover can bring the last commits.
@@ -34,9 +28,22 @@ pub(super) fn hand_over_twice(site: &mut Site, app: &App) -> Result<()> {
     let is_slow = || Ok(site.reports(app)?.iter().all(|it| it["intervalSeconds"] == 3600).then_some(()));
     wait_for("the new interval", TIMEOUT, is_slow)?;
     let (home, standby) = (site.home_of(app)?, site.wait_standby(app, "a copy", |_| true)?);
+    // Of earlier failovers.
+    let earlier = left_over(site, app)?;
+    let check_handed_over = |site: &Site, number: usize, cause: &str| {
+        check_moved(site, app, number)?;
+        let history = site.log(app).history()?;
+        let (old, new) = history.last_change()?;
+        println!("{cause}: {} was stopped for {:.2} s", app.name, new.started - old.stopped.unwrap_or_default());
+        wait_for("no new data to be left", TIMEOUT, || {
+            let left = left_over(site, app)?;
+            ensure!(left == earlier, "{left:?} instead of {earlier:?}");
+            Ok(Some(()))
+        })
+    };
     let selector = format!("--pod-selector=app={}", app.name);
     site.kubectl.kubectl(&["drain", &node(home), "--ignore-daemonsets", &selector])?;
-    check_handed_over(site, app, standby.node, "kubectl drain")?;
+    check_handed_over(site, standby.node, "kubectl drain")?;
     site.cox(&format!("uncordon {}", node(home)))?;
 
     let next = site.wait_standby(app, "a new copy", |it| it.node != standby.node)?;
@@ -44,7 +51,7 @@ pub(super) fn hand_over_twice(site: &mut Site, app: &App) -> Result<()> {
     site.cut_power(standby.node)?;
     site.wait_writing(app, next.node)?;
     site.boot(standby.node)?;
-    check_handed_over(site, app, next.node, "shutdown")
+    check_handed_over(site, next.node, "shutdown")
 }
 
 /// Runs a case on a new cluster. Its error becomes a panic, which makes the machines print their logs.

@@ -1,8 +1,9 @@
 //! The rules of moves, failovers and restores, as two state machines without IO or a clock.
 //!
 //! [`Machine::step`] takes a claim's volume from one [`Location`](volume_api::transfer::Location) to the next. It gets
-//! a [`View`] of the cluster, and returns one [`Action`], which `volumes/provisioner` performs. Every server steps every
-//! volume: all writes are conditional, and all calls can be repeated. [`lease::Lease`] is the part of the volume's node.
+//! a [`View`] of the cluster, and returns one [`Action`], which `volumes/provisioner` performs. Every server steps
+//! every volume: all writes are conditional, and all calls can be repeated. [`lease::Lease`] is the part of the
+//! volume's node.
 
 mod home;
 pub mod lease;
@@ -79,8 +80,8 @@ impl Machine {
         Self { server: server.to_owned(), ..Self::default() }
     }
 
-    /// Decides what to do next. `reply` is the result of the last action, if that was a call. `view` must have been read
-    /// after that. `now` is a monotonic time, which is compared with no other machine's.
+    /// Decides what to do next. `reply` is the result of the last action, if that was a call. `view` must have been
+    /// read after that. `now` is a monotonic time, which is compared with no other machine's.
     pub fn step(&mut self, view: &View, reply: Option<Result<Reply, String>>, now: Duration) -> Action {
         self.record(view, reply, now);
         let action = match &view.volume.transfer {

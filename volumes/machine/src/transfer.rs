@@ -226,7 +226,10 @@ impl Machine {
                 (next.location, next.driver) = (Location::Receiving, CLIENT.to_owned());
                 Ok(())
             }
-            Method::Adopt => Ok(next.location = Location::Copied),
+            Method::Adopt => {
+                next.location = Location::Copied;
+                Ok(())
+            }
             _ => self.install(next),
         }
     }
@@ -292,7 +295,7 @@ pub(crate) fn obstacle(view: &View, node: &str) -> Option<&'static str> {
 }
 
 fn require_both(view: &View, transfer: &Transfer) -> Flow<()> {
-    let home = Some(&view.volume.node).filter(|_| !transfer.plan.is_home_lost);
+    let home = (!transfer.plan.is_home_lost).then_some(&view.volume.node);
     let target = Some(&transfer.to).filter(|node| view.node(node).health != Health::Ready);
     match home.filter(|node| !view.node(node).health.may_respond()).or(target) {
         Some(node) => fail(format!("node {node} is not Ready")),
@@ -326,6 +329,10 @@ pub(crate) fn start(view: &View, mut next: Transfer, checked: &Reply) -> Action 
             next.note(Note::Info(format!("the standby copy on {} is {age} s old", checked.to)));
         }
         Method::Upload => hold(view, &mut next),
+        // The standby has been given up since the check, and nothing would remove its copy a second time.
+        Method::Mirror { set } if view.volume.standby.place.as_ref().is_none_or(|place| place.set != *set) => {
+            (*set, next.location) = (next.id.clone(), Location::Copying);
+        }
         Method::Mirror { .. } | Method::Stopped | Method::Adopt => next.location = Location::Copying,
     }
     view.volume.with(next)

@@ -5,7 +5,7 @@
 //! | `status?volume&with` | Measures these volumes, if any are named |
 //! | `send?set&volume&with&reader&interval&lease&hostname&peer` | Lets that node fetch the set, and sets its fence |
 //! | `hand-over?set&volume&with&reader&id` | Lets it fetch the set for the transfer with this ID |
-//! | `receive?set&holder&peer&lease&id` | Keeps a copy of the set up to date, and renews that lease unless it has an ID |
+//! | `receive?set&holder&peer&lease&id` | Keeps a copy of the set current, and renews that lease unless it has an ID |
 //! | `revoke?set&lease` | Stops renewing the lease |
 //! | `remove?set` | Lifts the fence, stops sending the set, and removes its copy |
 

@@ -38,7 +38,7 @@ pub fn naming(volumes: &[&str]) -> Query {
 
 /// Sends `PUT /localVolumes/standby/OPERATION` to a node. `volumes/storage` describes the operations.
 pub async fn ask(api: &Objects, node: &str, operation: &str, query: &Query) -> Result<Report> {
-    let path = format!("{}?{query}", standby_path(&util::percent::encode(node).to_string(), operation));
+    let path = format!("{}?{query}", standby_path(&util::percent::encode(node), operation));
     let request = async {
         let response = optional(api.bytes(Method::PUT, &path, Body::Empty).await)?;
         anyhow::Ok(json::from_slice(&response.context("it runs an older version of cox; upgrade it")?)?)

@@ -74,7 +74,7 @@ fn advice(state: State) -> &'static str {
              PersistentVolume's reclaim policy to Delete"
         }
         State::Orphaned => "no PersistentVolume points to it; check its files on the node before you delete the path",
-        State::Replaced => "a restore or a move set it aside; delete the path on the node when the app works",
+        State::Replaced => "a failover, move or restore set it aside; delete the path on the node when the app works",
         State::Leftover => "it is an incomplete copy, or not the cluster's; check it before you delete the path",
     }
 }

@@ -9,7 +9,7 @@
 use volume_api::standby::MAX_DELAY_SECONDS;
 use volume_api::transfer::{Goal, Location};
 
-use super::{NODES, SECOND, World, number};
+use super::{DRIFT, NODES, SECOND, World, number};
 use crate::Volume;
 
 /// What has really happened.
@@ -91,7 +91,9 @@ impl World {
         let is_planned = self.record.is_parked && self.record.dead_disk != Some(old);
         match transfer.goal {
             Goal::AutomaticFailover if !is_planned => {
-                let limit = (after.interval_seconds + MAX_DELAY_SECONDS) * SECOND;
+                // The copy's age is by its node's clock, which drifts from the time since the disk died.
+                let age = lost.first().filter(|_| self.record.dead_disk == Some(old)).map_or(0, |it| self.now - it);
+                let limit = (after.interval_seconds + MAX_DELAY_SECONDS) * SECOND + age * DRIFT / 1000;
                 self.require(span <= limit, || format!("an automatic failover has lost {span} ms"));
             }
             Goal::Failover | Goal::Restore { .. } => {}

@@ -1,4 +1,4 @@
-//! Runs the machines of three servers and four nodes in one thread, from a seed, and checks their promises at each tick.
+//! Runs the machines of three servers and four nodes in one thread, from a seed, and checks the promises each tick.
 //!
 //! The machines are the real ones. The API, the nodes' operations, the kubelets, the scheduler and the controller of
 //! standbys are models. `COX_TEST_SEED` runs one history and prints it, and `COX_TEST_ROUNDS` sets how many run.
@@ -23,6 +23,8 @@ use crate::Volume;
 /// Times are in milliseconds.
 const TICK: u64 = 250;
 const SECOND: u64 = 1000;
+/// By how many thousandths a clock may be too fast or too slow.
+const DRIFT: u64 = 50;
 const NODES: usize = 4;
 const SERVERS: usize = 3;
 const FAULTS_START: u64 = 15 * SECOND;
@@ -91,10 +93,10 @@ impl World {
             ..Volume::default()
         };
         let volumes: Vec<Volume> = (0..random.usize(1..=2)).map(volume).collect();
-        let mut hosts = std::array::from_fn(|_| Host::new(random.u64(950..=1050)));
+        let mut hosts = std::array::from_fn(|_| Host::new(random.u64(1000 - DRIFT..=1000 + DRIFT)));
         (0..volumes.len()).for_each(|index| hosts[0].directories[index] = Some(Directory::default()));
         Self {
-            servers: std::array::from_fn(|_| Server::new(random.u64(950..=1050))),
+            servers: std::array::from_fn(|_| Server::new(random.u64(1000 - DRIFT..=1000 + DRIFT))),
             loss: [0, 0, 2, 10][random.usize(..4)],
             random,
             bug,
@@ -205,7 +207,8 @@ fn each_planted_bug_is_found() {
 /// The random histories allow a volume to wait for its node, so they would pass if nothing ever failed over.
 #[test]
 fn each_fault_of_the_home_alone_leads_to_the_standby() {
-    let faults: [(&str, fn(&mut World)); 5] = [
+    type Fault = fn(&mut World);
+    let faults: [(&str, Fault); 5] = [
         ("AutomaticFailover", |world| world.cut_power(0)),
         ("AutomaticFailover", |world| world.isolate(0, true)),
         ("AutomaticFailover", |world| world.kill_disk(0)),

@@ -33,6 +33,7 @@ pub struct Copy {
     /// The rest is in memory.
     holder: Option<usize>,
     assigned_lease: Option<String>,
+    assigned_transfer: Option<String>,
     renewed: Option<u64>,
     /// Since when the present connection has worked.
     connected: Option<u64>,
@@ -169,7 +170,7 @@ impl Host {
             copy.assigned_lease = lease.map(str::to_owned);
         }
         copy.finished.take_if(|id| Some(&**id) != transfer);
-        copy.holder = Some(holder);
+        (copy.holder, copy.assigned_transfer) = (Some(holder), transfer.map(str::to_owned));
     }
 
     pub fn revoke(&mut self, set: &str, lease: &str) {
@@ -234,7 +235,9 @@ impl Host {
             self.marks[volume] = None;
         }
         self.sources.retain(|source| source.transfer.as_deref() != Some(id));
-        self.copies.retain(|set, copy| set != id && (sets_aside.is_some() || copy.promoted.as_deref() != Some(id)));
+        let is_used =
+            |copy: &Copy| [&copy.promoted, &copy.assigned_transfer].iter().any(|it| it.as_deref() == Some(id));
+        self.copies.retain(|set, copy| set != id && (sets_aside.is_some() || !is_used(copy)));
         self.copies.values_mut().for_each(|copy| _ = copy.finished.take_if(|it| it == id));
         Ok(())
     }

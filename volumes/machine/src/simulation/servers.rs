@@ -112,7 +112,8 @@ impl World {
                     it.driver == format!("s{server}")
                         && it.plan.members.first().is_none_or(|lead| number(&lead.volume) == index)
                 };
-                if self.now % (BEAT_SECONDS * SECOND) == 0 && self.volumes[index].transfer.as_ref().is_some_and(is_own)
+                if self.now.is_multiple_of(BEAT_SECONDS * SECOND)
+                    && self.volumes[index].transfer.as_ref().is_some_and(is_own)
                 {
                     self.edit(index, |volume| volume.transfer.iter_mut().for_each(|it| it.beat += 1));
                 }
@@ -170,7 +171,7 @@ impl World {
             self.servers[*server].workers[number(&view.volume.name)].as_mut().filter(|it| it.awaits == Some(*id));
         if let (Some(worker), Some(result)) = (worker, result) {
             (worker.awaits, worker.wakes) = (None, (0, 0));
-            worker.reply = Some(result).filter(|_| matches!(action, Action::Call(_)));
+            worker.reply = matches!(action, Action::Call(_)).then_some(result);
         }
         if !is_due {
             self.messages.push(message);

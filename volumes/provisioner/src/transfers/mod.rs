@@ -145,7 +145,8 @@ impl Shared {
         let (guard, nodes) =
             (stop.clone().drop_guard(), Informer::start(Api::all(client.clone()), Config::default(), stop.clone()));
         nodes.on_change(move |change| {
-            if !matches!(change, client::informer::Change::Updated { old, new } if view::node(old, 0) == view::node(new, 0)) {
+            use client::informer::Change;
+            if !matches!(change, Change::Updated { old, new } if view::node(old, 0) == view::node(new, 0)) {
                 sender.send_replace(());
             }
         });

@@ -69,8 +69,8 @@ fn shortfall(budget: PodDisruptionBudget<'_>, pods: &[Pod<'_>]) -> Option<String
 }
 
 impl Worker {
-    /// The Pods of the claim's namespace. Those of its workloads' templates stand in if none uses the claim, as when its
-    /// app is scaled to zero.
+    /// The Pods of the claim's namespace. Those of its workloads' templates stand in if none uses the claim, as when
+    /// its app is scaled to zero.
     pub(super) async fn related_pods(&self, seen: &Seen) -> Result<(Vec<Value>, Vec<Value>)> {
         let (api, mut future) = (&self.shared.api, Vec::new());
         let pods = api.list(&seen.path_of("pods")).await.context("list the Pods")?;

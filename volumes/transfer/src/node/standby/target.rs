@@ -300,11 +300,15 @@ pub(super) fn remove(host: &Host, set: &str) -> Result<()> {
 pub(super) fn end(host: &Host, id: &str, is_kept: bool) -> Result<()> {
     // An assignment that has passed its check is complete after this.
     drop(host.memory.leases.lock());
-    for progress in host.memory.sets.lock().values_mut() {
+    // A late assignment may have brought the set back after the controller removed it.
+    let mut assigned = BTreeSet::new();
+    for (set, progress) in host.memory.sets.lock().iter_mut() {
         progress.finished.take_if(|finished| finished.id == id);
+        assigned.extend(progress.target.as_ref().filter(|it| it.transfer.as_deref() == Some(id)).map(|_| set.clone()));
     }
-    for set in sets_on_disk(host)?.iter().filter(|set| is_kept && *set != id) {
-        if util::fs::read(dir_of(host, set).join(PROMOTED))?.is_some_and(|it| it == id.as_bytes()) {
+    for set in sets_on_disk(host)?.union(&assigned).filter(|set| is_kept && *set != id) {
+        let promoted = util::fs::read(dir_of(host, set).join(PROMOTED))?;
+        if assigned.contains(set) || promoted.is_some_and(|it| it == id.as_bytes()) {
             remove(host, set)?;
         }
     }

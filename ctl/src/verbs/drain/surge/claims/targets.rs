@@ -166,7 +166,7 @@ impl<'a> Chooser<'a> {
     async fn status(&self, node: &str, query: Query) -> Result<Report> {
         let uri = query.on(&standby_path(node, STATUS));
         let send = |method| self.drain.session.bytes(method, &uri, JSON, None);
-        // `POST` needs only the rights of a move. During a rolling upgrade the node may run 0.5, which takes only `PUT`.
+        // `POST` needs only the rights of a move. In a rolling upgrade the node may run 0.5, which takes only `PUT`.
         let request = async {
             match send(http::Method::POST).await {
                 Err(error) if crate::error::has_reason(&error, "NotFound") => send(http::Method::PUT).await,
