@@ -115,8 +115,12 @@ impl Worker {
         let (found, query) = (self.inspect(volume, node, false).await?, naming_one(volume, id));
         ensure!(found.pods.is_empty(), "a Pod on node {node} still has the former data mounted");
         found.failure.map_or(Ok(()), |why| Err(anyhow::anyhow!("node {node}: {why}")))?;
-        // The node refuses this after a `discard`, also one that has failed.
         let marked = if found.exists { kubelets.call::<Changed>(node, MARK, &query).await.map(drop) } else { Ok(()) };
+        // The node refuses a mark after a `discard`, also one that has failed. So none may precede the mark.
+        let marked = match marked {
+            Err(error) if !format!("{error:#}").contains(volume_transfer::ENDED) => return Err(error),
+            marked => marked,
+        };
         // An earlier attempt may have set the data aside without recording where.
         let discarded: Changed =
             kubelets.call(node, DISCARD, &query.with("aside", &true).with("earlier", &true)).await?;

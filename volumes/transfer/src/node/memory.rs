@@ -65,7 +65,7 @@ impl Memory {
     /// Fails if the ID has ended for `subject`, or for any if that is empty.
     pub(super) fn check(&self, subject: &str, id: &str) -> Result<()> {
         let has_ended = self.ended.lock().iter().any(|[of, it]| it == id && (subject.is_empty() || of == subject));
-        ensure!(!has_ended, "the transfer has ended");
+        ensure!(!has_ended, crate::ENDED);
         Ok(())
     }
 
