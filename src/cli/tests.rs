@@ -73,7 +73,7 @@ const COMMANDS: [(&str, &str); 6] = [
          image history, image list, load, member list, scan, secrets status, status, token list, trust list, \
          volume list",
     ),
-    ("context yes", "app grant, backup restore, certificates rotate-ca, deploy, volume abandon"),
+    ("context yes", "app grant, backup restore, certificates rotate-ca, deploy, volume abandon, volume restore"),
     (
         "context",
         "access replace-admin, access revoke, app create, app delete, app enable, app logs, app resume, app retry, \
@@ -82,7 +82,7 @@ const COMMANDS: [(&str, &str); 6] = [
          image remove, image save, image tag, image verify, ingress adopt, kubeconfig create, kubeconfig merge, \
          kubeconfig print, member rejoin, member remove, scan disable, scan enable, secrets rotate-key, token create, \
          token delete, trust add, trust enable, trust refresh, trust remove, volume erase, volume move, \
-         volume failover, volume restore",
+         volume failover",
     ),
     ("machine json", "docker-engine pools, image scan, lab list, settings, snapshot status"),
     ("machine yes", "cluster apply, cluster copy, cluster create, reset, store recover"),
