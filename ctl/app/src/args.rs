@@ -298,9 +298,6 @@ pub struct StepArgs {
     /// Number of Pods of a repository without manifests, or of a Compose service; can be repeated
     #[arg(long, value_name = "[SERVICE=]N")]
     pub replicas: Vec<String>,
-    /// Use the default behavior of this version [default: that of the first deployment]
-    #[arg(long, value_name = "VERSION", value_parser = ["v0.2", "v0.3", "v0.4"])]
-    pub defaults: Option<String>,
     /// Variable for a Dockerfile or Compose file; a KEY alone has its value in your shell; can be repeated
     #[arg(short, long, value_name = "KEY[=VALUE]", help_heading = "Variables")]
     pub env: Vec<String>,

@@ -150,7 +150,6 @@ async fn with_cluster(mut input: Input, client: &Client) -> Result<Input> {
     let (id, objects) = (input.id.clone(), Objects::new(client.clone()));
     let baseline = app_rollout::baseline(client, &id, &input.spec).await?;
     input.upgrade = baseline.is_upgrade;
-    input.defaults = baseline.defaults;
     (input.inherited_values, input.helm_revision) = (baseline.inherited_values, baseline.helm_revision);
     (input.claims, input.surroundings) = (baseline.claims, baseline.surroundings);
     let had_manifests = baseline.live.map(|live| app_source::had_manifests(&live.images));

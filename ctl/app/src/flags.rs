@@ -46,7 +46,6 @@ impl Settings {
         let others = json!({
             "path": args.path,
             "replicas": args.replicas.iter().map(|text| replicas(text, name)).collect::<Result<BTreeMap<_, _>>>()?,
-            "defaults": args.defaults,
             "variables": plain,
             "valuesFiles": args.values_file,
             "artifacts": args.image.iter().map(artifact).collect::<Vec<Value>>(),
@@ -204,7 +203,7 @@ mod tests {
             ("--replicas 1001", "from 0 to 1000"),
             ("--env =1", "expected KEY=VALUE"),
             ("--env A=1 --secret-env A=2", "both"),
-            ("--defaults v9", "possible values"),
+            ("--defaults v0.4", "unexpected argument '--defaults'"),
         ] {
             let error = format!("{:#}", fields(line).unwrap_err());
             assert!(error.contains(expected), "{line}: {error}");

@@ -160,10 +160,10 @@ mod tests {
 
     #[test]
     fn variables_and_secret_ones_are_stored_apart() {
-        let flags = "--env A=1 --secret-env B=hunter2 --replicas 2 --pull-secret hub --defaults v0.2";
+        let flags = "--env A=1 --secret-env B=hunter2 --replicas 2 --pull-secret hub";
         let made = manifest(&format!("shop --repo https://git.example/a {flags}")).unwrap();
         let expected = json!({
-            "url": "https://git.example/a", "variables": {"A": "1"}, "replicas": {"shop": 2}, "defaults": "v0.2",
+            "url": "https://git.example/a", "variables": {"A": "1"}, "replicas": {"shop": 2},
             "secretVariables": {"secretRef": {"name": "app-shop-variables"}}, "pull": {"secretRef": {"name": "hub"}},
         });
         assert_eq!((&made.app["spec"], &made.secrets[0]["stringData"]), (&expected, &json!({"B": "hunter2"})));

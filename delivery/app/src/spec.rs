@@ -57,9 +57,6 @@ pub struct Spec {
     pub commit_status: Option<CommitStatus>,
     pub checks: Checks,
     // The fields below are left out while unset, so that the hash of an older App's spec stays the same.
-    /// If absent, a new App gets the newest, and any other keeps those of its last good run.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub defaults: Option<Defaults>,
     /// The environment of an App without manifests. For a Compose file, it is what the shell is to `docker compose`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<String, String>,
@@ -81,27 +78,6 @@ pub struct Spec {
     /// Logins for base images and chart dependencies, of the type `kubernetes.io/dockerconfigjson`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pull: Option<SecretSource>,
-}
-
-/// The version of Coxswain whose default behavior an App has. A changed default must not surprise a running App.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-pub enum Defaults {
-    /// Also what a state or request without the field means.
-    #[default]
-    #[serde(rename = "v0.2")]
-    V0_2,
-    #[serde(rename = "v0.3")]
-    V0_3,
-    /// Only Compose files are affected. Version 0.3 cannot read this value, so it is neither stored nor sent to a node.
-    #[serde(rename = "v0.4")]
-    V0_4,
-}
-
-impl Defaults {
-    /// What a new App gets.
-    pub const CURRENT: Self = Self::V0_4;
-    /// Ends a warning about behavior that an App has only because of older defaults.
-    pub const HINT: &str = "to change that, pass `--defaults v0.4` to `cox app set` or `cox deploy`";
 }
 
 /// A field whose content is in a Secret.

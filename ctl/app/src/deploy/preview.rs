@@ -4,7 +4,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use app::spec::Defaults;
 use app::{Id, NAME_LABEL, NAMESPACE_LABEL};
 use app_source::{Input, Source};
 use ctl::interrupt::Interrupt;
@@ -31,14 +30,12 @@ const MAX_WARNINGS: usize = 20;
 
 pub async fn run(args: &Args, mode: DryRun) -> Result<ExitCode> {
     let (spec, secrets) = args.spec()?;
-    let defaults = spec.defaults.unwrap_or(Defaults::CURRENT);
     let connection = args.cluster.connect().await;
     let server = connection.as_ref().ok().filter(|_| mode == DryRun::Server);
     let server = server.map(|connection| (&connection.client, connection.namespace.as_str()));
     let Named { name, project: compose_project } =
         Box::pin(super::name::resolve(args, &spec, &secrets, server)).await?;
-    let input =
-        |namespace| Input { id: Id { namespace, name }, spec, secrets, defaults, compose_project, ..Input::default() };
+    let input = |namespace| Input { id: Id { namespace, name }, spec, secrets, compose_project, ..Input::default() };
     let (input, client) = match mode {
         DryRun::Server => {
             let connection = connection?;

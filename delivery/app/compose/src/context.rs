@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use app::spec::Defaults;
 use app::{Spec, Surroundings};
 
 use crate::images::Image;
@@ -47,7 +46,6 @@ pub struct Options<'a> {
     /// The project's own name, if `cox deploy` has found one.
     pub project: Option<&'a str>,
     pub spec: &'a Spec,
-    pub defaults: Defaults,
     /// They win over `spec.variables`, and appear only in Secrets.
     pub secret_variables: &'a BTreeMap<String, Vec<u8>>,
     /// The entries of `.env` that [`crate::Project::file_variables`] names.
@@ -72,7 +70,7 @@ pub struct Options<'a> {
 impl Options<'_> {
     /// Whether the App keeps the objects that version 0.3 gives it.
     pub fn has_old_defaults(&self) -> bool {
-        self.defaults < Defaults::V0_4
+        false
     }
 
     /// Whether the App has this claim from an earlier release.

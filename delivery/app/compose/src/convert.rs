@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use app::ONE_OFF_LABEL;
-use app::spec::Defaults;
 use semantics::compose::POD_ANNOTATION;
 use serde_json::{Value, json};
 
@@ -122,7 +121,7 @@ fn publish_unhealthy(objects: &mut [Value], workloads: &[Value]) {
 
 /// Reports what an App misses by its defaults, and keeps it from leaving a claim behind by accident.
 fn check_old_defaults(options: &Options<'_>, shared: &Shared, findings: &mut Findings) {
-    let (subject, hint) = ("the project", Defaults::HINT);
+    let (subject, hint) = ("the project", "");
     let unused: Vec<&str> =
         options.claims.iter().filter(|it| !shared.claims.contains_key(*it)).map(String::as_str).collect();
     let has_new_claim = shared.claims.keys().any(|claim| !options.has_claim(claim));

@@ -1,6 +1,6 @@
 //! Which nodes build for the cluster's other architectures, and what the builds of one image are called. No IO.
 
-use app_source::remote::{FEATURE, OPTIONS_FEATURE};
+use app_source::remote::FEATURE;
 use app_source::{Index, Variant};
 use distribution::app_image;
 use json::Value;
@@ -40,8 +40,7 @@ pub struct Build {
 /// What to build besides the images for the leader's architecture `own`. Nothing in a cluster of one architecture.
 ///
 /// Servers come first, because the node gets the App's credentials. Then the name decides, so that a cache is reused.
-/// If the build `has_options`, a node of version 0.2 would ignore them, and build another image.
-pub fn targets(nodes: &[Value], own: &str, has_options: bool) -> Vec<Target> {
+pub fn targets(nodes: &[Value], own: &str) -> Vec<Target> {
     let name = |node: Node<'_>| node.metadata().name().to_owned();
     let is_agent = |node: Node<'_>| !node.metadata().labels().contains_key(views::CONTROL_PLANE_LABEL);
     let nodes: Vec<Node<'_>> = nodes.iter().map(Node::of).filter(|node| runs_app_images(*node)).collect();
@@ -53,14 +52,12 @@ pub fn targets(nodes: &[Value], own: &str, has_options: bool) -> Vec<Target> {
         if candidates.is_empty() {
             continue;
         }
-        let is_old = |node: Node<'_>| has_options && !declares(node, OPTIONS_FEATURE);
         let usable = candidates.into_iter().filter(|node| can_build(*node));
-        let best = usable.map(|node| (is_old(node), is_agent(node), name(node))).min();
+        let best = usable.map(|node| (is_agent(node), name(node))).min();
         let node = match (&outdated, best) {
             // Its kubelet would refuse the common name.
             (Some(outdated), _) => Err(format!("node {outdated} runs an older version of cox")),
-            (None, Some((true, _, node))) => Err(format!("node {node} runs an older version of cox")),
-            (None, Some((_, _, node))) => Ok(node),
+            (None, Some((_, node))) => Ok(node),
             (None, None) => Err("no such node is Ready and schedulable".to_owned()),
         };
         targets.push(Target { architecture, node });
@@ -140,8 +137,7 @@ mod tests {
                 architecture: "arm64",
                 node: node.map(str::to_owned).map_err(str::to_owned),
             });
-            assert_eq!(targets(&all, "amd64", false), Vec::from_iter(expected), "{nodes}");
-            assert!(targets(&all, "amd64", true).iter().all(|target| target.node.is_err()), "{nodes}");
+            assert_eq!(targets(&all, "amd64"), Vec::from_iter(expected), "{nodes}");
         }
     }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use app::spec::Defaults;
 use app::{Failure, Log as _, Release, Revision, Step};
 use app_source::{Index, Input, Prepared, Source, Variant, remote};
 use client::EventType;
@@ -49,13 +48,7 @@ impl OtherBuilds<'_> {
     async fn build_all(&self, release: &mut Release, own: &[Variant]) -> Result<Vec<Index>> {
         let Self { shared, app, progress, .. } = self;
         let nodes = shared.objects.list("/api/v1/nodes").await.context("list the nodes")?;
-        let spec = &self.input.spec;
-        // Only the checkout shows whether it has a Compose file.
-        let may_be_compose =
-            self.input.defaults > Defaults::V0_2 || spec.path.as_ref().is_some_and(|it| it.ends_with("ml"));
-        let has_options =
-            may_be_compose || !spec.build_args.is_empty() || spec.build_secrets.is_some() || spec.pull.is_some();
-        let mut targets = architectures::targets(&nodes, kubelet_runtime::images::architecture(), has_options);
+        let mut targets = architectures::targets(&nodes, kubelet_runtime::images::architecture());
         let guards = &self.input.guards;
         if guards.egress.is_some() || guards.terms(&self.input.settings).is_some() {
             targets.iter_mut().for_each(|target| target.require(&nodes, remote::GUARDS_FEATURE));

@@ -204,7 +204,6 @@ impl Execution {
             helm_revision: baseline.helm_revision,
             had_manifests: had_manifests == Some(true),
             had_only_dockerfile: had_manifests == Some(false),
-            defaults: baseline.defaults,
             claims: baseline.claims.clone(),
             surroundings: baseline.surroundings.clone(),
             inherited_values: baseline.inherited_values.clone(),

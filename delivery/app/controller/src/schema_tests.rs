@@ -31,7 +31,7 @@ fn the_schema_has_exactly_the_fields_of_the_types() {
     let spec = json!({
         "ref": {}, "secretRef": {"name": ""}, "chart": secret, "artifacts": [{}], "push": secret, "decryption": {},
         "webhook": {}, "commitStatus": {}, "checks": {"scan": {}, "load": {}, "drill": {}},
-        "defaults": "v0.3", "variables": {"A": ""}, "secretVariables": {}, "replicas": {"web": 1}, "hosts": [{}],
+        "variables": {"A": ""}, "secretVariables": {}, "replicas": {"web": 1}, "hosts": [{}],
         "buildArgs": {"A": ""}, "buildSecrets": {}, "pull": {},
     });
     let spec: Spec = json::from_str(&spec.to_string()).unwrap();

@@ -19,7 +19,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: apps.delivery.coxswain.io
-  annotations: {delivery.coxswain.io/revision: "3"}
+  annotations: {delivery.coxswain.io/revision: "4"}
 spec:
   group: delivery.coxswain.io
   scope: Namespaced
@@ -238,11 +238,6 @@ spec:
                     description: A Secret of the type kubernetes.io/dockerconfigjson.
                     required: [name]
                     properties: *secret
-              # A schema default would change the behavior of existing Apps.
-              defaults:
-                type: string
-                enum: [v0.2, v0.3, v0.4]
-                description: The version whose default behavior the App has. If absent, the one that first deployed it.
               decryption:
                 type: object
                 description: Decrypts files that SOPS has encrypted.

@@ -1,6 +1,5 @@
 //! What a run starts from, and whether its result is one that the App has had already.
 
-use app::spec::Defaults;
 use app::{Failure, Id, Release, Spec, Step, Surroundings};
 use client::Objects;
 use kube::Client;
@@ -17,7 +16,6 @@ pub struct Baseline {
     pub is_upgrade: bool,
     /// A chart's `.Release.Revision`.
     pub helm_revision: u32,
-    pub defaults: Defaults,
     /// The names of the claims that the App has applied, and has not left since.
     pub claims: Vec<String>,
     pub surroundings: Surroundings,
@@ -50,7 +48,6 @@ pub async fn baseline(client: &Client, id: &Id, spec: &Spec) -> anyhow::Result<B
         published_ports: release.as_ref().map(published_ports).unwrap_or_default(),
         is_upgrade: !state.good.is_empty() || state.is_continued,
         helm_revision: state.helm_revision.saturating_add(1),
-        defaults: state.defaults(spec),
         live: state.good.first().cloned(),
         inherited_values: state.inherited_values.filter(|_| !has_values(spec)),
     })
@@ -91,6 +88,7 @@ pub async fn repeat(cx: Context<'_>, release: &Release) -> Result<Option<Repeat>
         cx.line(&format!("nothing to do: nothing has changed for this App since {}", short(&live.revision.id)));
         live.rename(&release);
         state.last_result = Some(LastResult { release: live.clone(), failure: None });
+        state.mark_migrated();
         storage.save().await.map_err(|error| error.at(Step::Apply))?;
         return Ok(Some(Repeat::Live));
     }

@@ -11,7 +11,7 @@ use views::core::v1::{ConfigMap, KeyToPath, PodSpec};
 use views::{List, Object};
 
 use crate::hooks;
-use crate::plan::{hash, title};
+use crate::plan::hash;
 use crate::workload::{Workload, metadata};
 
 const ANNOTATION: &str = "delivery.coxswain.io/config-hash";
@@ -45,17 +45,6 @@ pub fn add(id: &Id, rendered: &mut [Value], salt: &str) {
             }
         }
     }
-}
-
-/// The workloads whose configuration differs from `previous` while their Pod template does not.
-pub fn stale_workloads(id: &Id, previous: &[Value], rendered: &[Value]) -> Vec<String> {
-    let templates = |objects: &[Value]| -> BTreeMap<Key, Value> {
-        let workloads = objects.iter().filter_map(|body| identify(id, body, is_workload));
-        workloads.map(|(key, body)| (key, Workload::of(&body).spec().template().json().clone())).collect()
-    };
-    let (old_hashes, old, new) = (hashes(id, previous, ""), templates(previous), templates(rendered));
-    let is_stale = |(key, hash): &(Key, String)| old_hashes.get(key) != Some(hash) && old.get(key) == new.get(key);
-    hashes(id, rendered, "").into_iter().filter(is_stale).map(|(key, _)| title(id, &key)).collect()
 }
 
 fn is_workload(object: Object<'_>) -> bool {

@@ -6,7 +6,6 @@ mod pruning;
 
 use std::time::Duration;
 
-use app::spec::Defaults;
 use app::{Failure, Fault, Release, Step};
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
@@ -21,7 +20,7 @@ use crate::safeguards::Safeguard;
 use crate::storage::{Attempt, Entry, LastResult, Stage, Storage, Stored};
 use crate::verify::{Options, Target, Verifier};
 use crate::workload::metadata;
-use crate::{Context, Outcome, checks, config_hash, mistakes, published, rights, sleep};
+use crate::{Context, Outcome, checks, mistakes, published, rights, sleep};
 
 /// How many tolerated problems the state keeps.
 const MAX_PROBLEMS: usize = 200;
@@ -187,11 +186,7 @@ impl<'a> Run<'a> {
         match start {
             Start::Resume => Ok(None),
             Start::New(mut release) => {
-                let state = &mut self.storage.state;
-                if state.is_blank() {
-                    state.keep_defaults(self.cx.spec);
-                }
-                state.add_config_hashes(self.cx, &mut release.objects);
+                self.storage.state.add_config_hashes(self.cx, &mut release.objects);
                 self.storage.begin(self.id, &release).await.map(|()| Some(release))
             }
             Start::Earlier(revision) => {
@@ -242,12 +237,6 @@ impl<'a> Run<'a> {
             checks::before_apply(cx, release, last_good.as_ref()).boxed().await?;
             self.pass("images").await.map_err(|error| error.at(self.step))?;
         }
-        if let Some(good) = last_good.as_ref().filter(|_| self.storage.state.defaults(cx.spec) < Defaults::V0_3) {
-            for title in config_hash::stale_workloads(cx.id, &good.objects, &release.objects) {
-                let problem = format!("{title} is not restarted, so its changed configuration is not verified");
-                cx.log.warn(&format!("{problem}; {}", Defaults::HINT));
-            }
-        }
         let previous = last_good.and_then(|good| Plan::new(cx.id, &good.objects, "").ok());
         let result = self.apply(release, plan, previous.as_ref(), is_manual).await;
         let targets = result.map_err(|error| error.at(self.step))?;
@@ -279,7 +268,6 @@ impl<'a> Run<'a> {
         self.note_result(None);
         let (spec, state) = (self.cx.spec, &mut self.storage.state);
         if !attempt.is_manual_rollback {
-            state.keep_defaults(spec);
             state.inherited_values.take_if(|_| has_values(spec));
         }
         state.promote(attempt.release);
@@ -395,7 +383,6 @@ impl<'a> Run<'a> {
         waves.sort_unstable();
         waves.dedup();
         let mut targets = Vec::new();
-        let last_wave = waves.last().copied().filter(|_| self.storage.state.defaults(self.cx.spec) >= Defaults::V0_3);
         let final_wave = waves.last().copied();
         // What an earlier wave has only started must be ready by the end of the last.
         let waits_again = plan.objects.iter().any(Object::awaits_only_start);
@@ -414,7 +401,7 @@ impl<'a> Run<'a> {
             self.enter(Step::Rollout);
             let hooks: Vec<&Object> = sync_hooks.iter().copied().filter(|hook| hook.wave == wave).collect();
             self.run_hooks(plan, Phase::Sync, &hooks).await?;
-            let awaited = if last_wave == Some(wave) { &post_hooks[..] } else { &[] };
+            let awaited = if final_wave == Some(wave) { &post_hooks[..] } else { &[] };
             self.verifier.accepts_started = final_wave != Some(wave);
             let waited = self.wait_for_wave(plan, &targets[first..], post, awaited).boxed().await;
             self.verifier.accepts_started = false;

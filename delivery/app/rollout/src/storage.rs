@@ -3,8 +3,7 @@
 //! The state names a release's Secret before that is created, and until it has been deleted, so an interrupted run
 //! leaves nothing behind. The state is written only if it is unchanged, so of two runs at once the earlier one stops.
 
-use app::spec::Defaults;
-use app::{Failure, Id, Image, Release, Spec};
+use app::{Failure, Id, Image, Release};
 use app_releases::secret::{self, pack, unpack};
 pub use app_releases::{Entry, Stored};
 use client::error::has_code;
@@ -48,6 +47,9 @@ pub struct Attempt {
     pub passed: Vec<String>,
     pub failed_hooks: Vec<String>,
     pub stage: Stage,
+    /// False for a run that version 0.5 began, which may have rendered the release with older defaults.
+    #[serde(default)]
+    is_migrated: bool,
 }
 
 /// Clients read a part of it as [`app_releases::History`].
@@ -72,8 +74,9 @@ pub struct State {
     pub inherited_values: Option<json::plain::Value>,
     /// Counts the good runs, from the revision of an adopted Helm release on.
     pub helm_revision: u32,
-    /// At most `V0_3`, so that version 0.3 can read the state after a downgrade.
-    defaults: Defaults,
+    /// With the next field, the defaults that version 0.5 gives the App. Absent means `v0.2`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    defaults: Option<String>,
     has_defaults_of_0_4: bool,
     /// For the hashes of configuration. It is made when it is first needed.
     salt: String,
@@ -92,30 +95,29 @@ impl State {
         self.helm_revision = helm.map_or(0, |release| release.version);
     }
 
-    /// The defaults of a run with this spec.
-    pub fn defaults(&self, spec: &Spec) -> Defaults {
-        let kept = if self.has_defaults_of_0_4 { Defaults::V0_4 } else { self.defaults };
-        spec.defaults.unwrap_or(if self.is_blank() { Defaults::CURRENT } else { kept })
+    /// Whether the live release may have manifests from directories such as `examples`, as with version 0.2.
+    pub fn may_have_examples(&self) -> bool {
+        !self.is_blank() && self.defaults.as_deref().is_none_or(|defaults| defaults == "v0.2")
     }
 
-    /// Lets later runs keep the defaults of this one.
-    pub fn keep_defaults(&mut self, spec: &Spec) {
-        let defaults = self.defaults(spec);
-        (self.defaults, self.has_defaults_of_0_4) = (defaults.min(Defaults::V0_3), defaults >= Defaults::V0_4);
+    /// Records that the live release has today's behavior, which version 0.5 then keeps after a downgrade.
+    pub fn mark_migrated(&mut self) {
+        (self.defaults, self.has_defaults_of_0_4) = (Some("v0.3".to_owned()), true);
     }
 
     /// Completes rendered objects before they are stored, so that a rollback restores the hashes too.
     pub fn add_config_hashes(&mut self, cx: Context<'_>, objects: &mut [Value]) {
-        if self.defaults(cx.spec) >= Defaults::V0_3 {
-            if self.salt.is_empty() {
-                self.salt = uuid::Uuid::new_v4().to_string();
-            }
-            config_hash::add(cx.id, objects, &self.salt);
+        if self.salt.is_empty() {
+            self.salt = uuid::Uuid::new_v4().to_string();
         }
+        config_hash::add(cx.id, objects, &self.salt);
     }
 
     /// Makes `release` the live one.
     pub fn promote(&mut self, release: Stored) {
+        if self.attempt.as_ref().is_some_and(|attempt| attempt.is_migrated) {
+            self.mark_migrated();
+        }
         self.good.retain(|good| !good.is_copy_of(&release));
         self.good.insert(0, release);
         self.good.truncate(MAX_GOOD);
@@ -199,6 +201,9 @@ impl Storage {
 
     /// Records the start of a run for a release that is stored already.
     pub async fn begin_stored(&mut self, run: &str, release: Stored, is_manual_rollback: bool) -> Result<()> {
+        if self.state.is_blank() {
+            self.state.mark_migrated();
+        }
         self.state.attempt = Some(Attempt {
             run: run.to_owned(),
             release,
@@ -207,6 +212,7 @@ impl Storage {
             passed: Vec::new(),
             failed_hooks: Vec::new(),
             stage: Stage::Running,
+            is_migrated: !is_manual_rollback,
         });
         self.save().await
     }

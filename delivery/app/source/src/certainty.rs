@@ -1,6 +1,5 @@
 //! Stops a run in which it is unclear which Dockerfile builds which of the manifests' images.
 
-use app::spec::Defaults;
 use json::Value;
 
 use crate::artifacts::DOCKERFILES;
@@ -16,21 +15,14 @@ const OTHER_DIRECTORIES: [&str; 9] =
 /// A failure's message has room for about this many.
 const MAX_FLAGS: usize = 6;
 
-/// Fails with the flags that would settle it. With the defaults of 0.2 it only warns.
+/// Fails with the flags that would settle it.
 pub fn check(job: &Job, tree: &Tree, objects: &mut [Value], built: &[Built], own_names: &[&str]) -> Result<()> {
     let spec = &job.input.spec;
     if spec.build == Some(false) || built.iter().any(|image| image.artifact.image.is_some()) {
         return Ok(());
     }
     let candidates = images::candidates(objects, built.first(), own_names);
-    match question(&dockerfiles(tree), &candidates, built.first()) {
-        None => Ok(()),
-        Some(question) if job.input.defaults >= Defaults::V0_3 => Err(Error::revision(question)),
-        Some(question) => {
-            job.warn(&format!("{question}. The run goes on without asking; {}", Defaults::HINT));
-            Ok(())
-        }
-    }
+    question(&dockerfiles(tree), &candidates, built.first()).map_or(Ok(()), |question| Err(Error::revision(question)))
 }
 
 fn dockerfiles(tree: &Tree) -> Vec<&str> {

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use app::spec::Defaults;
 use app::{Release, Step};
 use json::Value;
 
@@ -83,7 +82,7 @@ impl Plan {
                         Mode::Build => images::place(&mut objects, &built, &own_names)?,
                         Mode::Preview => images::place(&mut objects.clone(), &built, &own_names)?,
                     };
-                    if job.input.defaults >= Defaults::V0_3 && mode == Mode::Build {
+                    if mode == Mode::Build {
                         refuse_other_namespaces(&job.input.id.namespace, &objects, &built)?;
                     }
                     (objects, names)

@@ -1,6 +1,5 @@
 //! The objects of a repository that has a Dockerfile and no manifests.
 
-use app::spec::Defaults;
 use app_compose::objects::{
     DRAIN_SECONDS, Route, claim, claim_name, copy_container, hosts, ingress, is_temporary, secret,
 };
@@ -96,7 +95,7 @@ pub fn objects(job: &Job, image: &Built) -> Result<Vec<json::Value>> {
     others.extend(add_volumes(job, image, &mut deployment)?);
     let routes = routes(job, main)?;
     if !routes.is_empty() {
-        others.push(ingress(name, &routes, has_certificates(job)));
+        others.push(ingress(name, &routes, job.input.cluster.acme));
     }
     let service = json!({"selector": labels(), "ports": service_ports});
     let first = [object("apps/v1", "Deployment", deployment), object("v1", "Service", service)];
@@ -115,23 +114,11 @@ fn routes(job: &Job, main: u16) -> Result<Vec<Route>> {
     hosts(&job.input.spec).into_iter().map(route).collect()
 }
 
-fn has_certificates(job: &Job) -> bool {
-    let input = &job.input;
-    if input.cluster.acme && input.defaults < Defaults::V0_3 {
-        job.warn(&format!("the App's hosts get no certificate; {}", Defaults::HINT));
-    }
-    input.cluster.acme && input.defaults >= Defaults::V0_3
-}
-
 /// Mounts a claim at each `VOLUME`, and returns the claims.
 fn add_volumes(job: &Job, image: &Built, deployment: &mut Value) -> Result<Vec<Value>> {
     let paths: Vec<&str> = image.config.volumes.iter().map(String::as_str).filter(|it| !is_temporary(it)).collect();
     let listed = paths.join(", ");
     if paths.is_empty() {
-        return Ok(Vec::new());
-    }
-    if job.input.defaults < Defaults::V0_3 {
-        job.warn(&format!("the data in the VOLUME {listed} is lost with each new Pod; {}", Defaults::HINT));
         return Ok(Vec::new());
     }
     let names: Vec<String> = paths.iter().map(|path| claim_name(&job.input.id.name, path)).collect();
@@ -170,10 +157,8 @@ mod tests {
 
     use super::*;
 
-    fn job(spec: Value, defaults: Defaults) -> Job {
-        let mut job = Job::for_test(serde_json::from_value(spec).unwrap());
-        job.input.defaults = defaults;
-        job
+    fn job(spec: Value) -> Job {
+        Job::for_test(serde_json::from_value(spec).unwrap())
     }
 
     fn text(job: &Job, image: &Built) -> String {
@@ -182,7 +167,7 @@ mod tests {
 
     #[test]
     fn every_port_is_served_once() {
-        let job = job(json!({}), Defaults::CURRENT);
+        let job = job(json!({}));
         for (ports, expected) in [(vec![8080], vec![80, 8080]), (vec![80], vec![80]), (vec![9, 80], vec![80, 9])] {
             let objects = objects(&job, &Built { ports, ..Built::default() }).unwrap();
             let served = objects[1]["spec"]["ports"].as_array().unwrap().iter().map(|it| it["port"].as_u64().unwrap());
@@ -192,17 +177,15 @@ mod tests {
     }
 
     #[test]
-    fn claims_and_certificates_need_the_new_defaults() {
+    fn a_volume_gets_a_claim_and_a_host_a_certificate() {
         let config = app_compose::Image { volumes: vec!["/data".into()], can_copy: true, ..Default::default() };
         let image = Built { ports: vec![80], config, ..Built::default() };
-        for (defaults, acme) in [(Defaults::V0_2, true), (Defaults::V0_3, true), (Defaults::V0_3, false)] {
-            let mut job = job(json!({"host": "shop.example"}), defaults);
+        for acme in [true, false] {
+            let mut job = job(json!({"host": "shop.example"}));
             job.input.cluster.acme = acme;
-            let (text, is_new) = (text(&job, &image), defaults == Defaults::V0_3);
-            for part in ["shop-data", "Recreate", "fill-volumes"] {
-                assert_eq!(text.contains(part), is_new, "{part}: {text}");
-            }
-            assert_eq!(text.contains("tls"), is_new && acme, "{text}");
+            let text = text(&job, &image);
+            assert!(["shop-data", "Recreate", "fill-volumes"].iter().all(|part| text.contains(part)), "{text}");
+            assert_eq!(text.contains("tls"), acme, "{text}");
         }
     }
 
@@ -217,7 +200,7 @@ mod tests {
             (json!({"replicas": {"web": 3}}), "there is no service web"),
             (json!({"hosts": [{"name": "a.example", "port": 90}]}), r#""name":"tcp-90""#),
         ] {
-            let text = text(&job(spec, Defaults::CURRENT), &image);
+            let text = text(&job(spec), &image);
             assert!(text.contains(expected), "{text}");
         }
     }

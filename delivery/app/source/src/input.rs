@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use app::spec::Defaults;
 use app::{Id, Revision, Settings, Spec, Surroundings};
 use app_compose::Pulled;
 use serde::{Deserialize, Serialize};
@@ -54,9 +53,6 @@ pub struct Input {
     /// Empty in a poll, and in the request of an earlier release's leader.
     #[serde(default)]
     pub owner: Owner,
-    /// Those of the spec, or else those that the App was first deployed with.
-    #[serde(default)]
-    pub defaults: Defaults,
     /// The claims that earlier releases use. A Compose file must not lose one by accident.
     #[serde(default)]
     pub claims: Vec<String>,

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use app::spec::Defaults;
 use app::{Log, Revision, Step};
 use futures::future::join;
 use http::{StatusCode, header};
@@ -22,7 +21,7 @@ use crate::{Input, Secrets, Source, Variant};
 
 /// In `status.declaredFeatures` of the nodes that serve [`OPERATION`], and accept names from `app_image::with_ids`.
 pub const FEATURE: &str = "CoxswainAppBuild";
-/// Of the nodes that also know Compose files, and an App's build arguments, build secrets and logins.
+/// A leader of version 0.5 asks only the nodes that also declare this.
 pub const OPTIONS_FEATURE: &str = "CoxswainAppBuildOptions";
 /// Of the nodes that also apply a namespace's guards.
 pub const GUARDS_FEATURE: &str = "CoxswainAppBuildGuards";
@@ -51,12 +50,11 @@ impl Build {
     /// Asks `node` to fetch, test, build and push. It gets no decryption key. Needs `create` on `nodes/proxy`.
     pub async fn start(client: &kube::Client, node: &str, input: &Input, revision: &Revision) -> Result<Self> {
         let secrets = Secrets { decryption: Default::default(), ..input.secrets.clone() };
-        let mut input = Input { secrets, inherited_values: None, ..input.clone() };
-        // A node of version 0.3 knows no later defaults, and they do not affect a build.
-        input.defaults = input.defaults.min(Defaults::V0_3);
-        input.spec.defaults = None;
-        let source = Some(Source::Images(revision.clone()));
-        let mut line = serde_json::to_vec(&Request { input, source })?;
+        let input = Input { secrets, inherited_values: None, ..input.clone() };
+        let mut request = serde_json::to_value(Request { input, source: Some(Source::Images(revision.clone())) })?;
+        // During a rolling upgrade, a node of version 0.5 would otherwise ignore a Compose file.
+        request["input"]["defaults"] = "v0.4".into();
+        let mut line = serde_json::to_vec(&request)?;
         line.push(b'\n');
         let mut response = open(client, node, "stream").await?;
         // During a rolling upgrade, the node may still run 0.5.

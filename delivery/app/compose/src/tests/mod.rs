@@ -3,12 +3,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod docker;
-mod old_defaults;
 
 use std::collections::BTreeMap;
 
 use app::Surroundings;
-use app::spec::Defaults;
 use serde_json::{Value, json};
 
 use crate::{Content, Converted, File, Findings, Image, NodeLimits, Options, Project, Repository, builds, convert};
@@ -70,7 +68,6 @@ fn yaml(text: &str) -> String {
 struct Setup {
     /// The entries of a map in YAML's flow style.
     spec: String,
-    defaults: Defaults,
     claims: Vec<String>,
     surroundings: Surroundings,
     nodes: Vec<NodeLimits>,
@@ -84,7 +81,6 @@ impl Default for Setup {
     fn default() -> Self {
         Self {
             spec: String::new(),
-            defaults: Defaults::CURRENT,
             claims: vec!["shop-dir-init-more".to_owned(), "shop-old-var-lib-postgresql-data".to_owned()],
             surroundings: Surroundings::default(),
             nodes: Vec::new(),
@@ -115,7 +111,6 @@ impl Setup {
             name: "shop",
             project: None,
             spec: &spec,
-            defaults: self.defaults,
             secret_variables: &secret_variables,
             file_variables: &file_variables,
             public_text: self.public_text.as_deref(),

@@ -1,7 +1,5 @@
 //! What a new revision restarts, and what it leaves alone.
 
-use app::spec::Defaults;
-
 use super::workloads::workload;
 use super::*;
 use crate::{Repeat, config_hash, history, repeat, rollback};
@@ -42,8 +40,8 @@ fn the_hash_follows_the_entries_that_a_pod_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_app_from_an_earlier_version_gets_a_warning_until_it_opts_in() {
-    let mut lab = Lab::start().await;
+async fn changed_configuration_restarts_pods_and_a_rollback_restores_its_hash() {
+    let lab = Lab::start().await;
     let version = async |lab: &Lab, value: &str| {
         let web = workload("Deployment", "i, envFrom: [{configMapRef: {name: c}}]");
         let cluster = async {
@@ -58,35 +56,6 @@ async fn an_app_from_an_earlier_version_gets_a_warning_until_it_opts_in() {
     assert_ne!(version(&lab, "2").await.unwrap(), first);
     assert_eq!(rollback(lab.cx(), "back", None).await, Outcome::Live);
     assert_eq!(lab.get("deployments/web").await.pointer(HASH), Some(&first));
-
-    let mut storage = crate::storage::Storage::load(&lab.client, &lab.id).await.unwrap();
-    let mut state = json::to_value(&storage.state).unwrap();
-    let fields_of_0_2 = ["good", "attempt", "is_dirty", "inventory", "dropped", "secrets"];
-    state.as_object_mut().unwrap().retain(|name, _| fields_of_0_2.contains(&name.as_str()));
-    storage.state = json::from_str(&state.to_string()).unwrap();
-    storage.save().await.unwrap();
-    assert_eq!([version(&lab, "3").await, version(&lab, "4").await], [None, None]);
-    assert_has(&lab.log(), "warning: Deployment web is not restarted");
-    lab.spec.defaults = Some(Defaults::V0_3);
-    let opted_in = version(&lab, "5").await.unwrap();
-    lab.spec.defaults = None;
-    assert_ne!(version(&lab, "6").await.unwrap(), opted_in);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_defaults_are_stored_so_that_version_0_3_can_read_them() {
-    let lab = Lab::start().await;
-    lab.live("1", &[&config_map("a", "1")]).await;
-    let defaults = async || crate::baseline(&lab.client, &lab.id, &lab.spec).await.unwrap().defaults;
-    assert_eq!(defaults().await, Defaults::V0_4);
-    let mut storage = crate::storage::Storage::load(&lab.client, &lab.id).await.unwrap();
-    let mut state = json::to_value(&storage.state).unwrap();
-    assert_eq!(state["defaults"].as_str(), Some("v0.3"));
-    state.as_object_mut().unwrap().remove("has_defaults_of_0_4");
-    storage.state = json::from_str(&state.to_string()).unwrap();
-    storage.save().await.unwrap();
-    lab.live("2", &[&config_map("a", "2")]).await;
-    assert_eq!(defaults().await, Defaults::V0_3);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use app::spec::Defaults;
 use app::{Failure, Spec, Step};
 use app_compose::{Repository as _, label};
 use serde_json::json;
@@ -50,7 +49,7 @@ pub async fn compose_project(
     if !is_yaml(path) && FILES.iter().chain(&[".env"]).all(is_absent) {
         return Ok(None);
     }
-    let input = Input { spec: spec.clone(), secrets: secrets.clone(), defaults: Defaults::CURRENT, ..Input::default() };
+    let input = Input { spec: spec.clone(), secrets: secrets.clone(), ..Input::default() };
     let mut job = Job::new(input, None, Box::new(Silent), CancellationToken::new());
     job.source = Some(Source::DirectoryPreview(root.to_owned()));
     let tree = directory::scan(root).await.map_err(|error| error.at(Step::Fetch))?;

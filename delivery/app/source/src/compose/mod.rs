@@ -13,7 +13,6 @@ mod workdir;
 
 use std::collections::BTreeMap;
 
-use app::spec::Defaults;
 use app_compose::{Findings, Image, Options, Project, Repository as _};
 use dockerfile::Ignore;
 use dockerfile::path::clean;
@@ -85,10 +84,6 @@ pub fn choose(job: &Job, tree: &Tree) -> Result<Option<Choice>> {
         job.warn(&format!("{file} is not deployed in place of the Dockerfile; to change that, pass --path {file}"));
         return Ok(None);
     }
-    if job.input.defaults < Defaults::V0_3 {
-        job.warn(&format!("{file} is not deployed; {}", Defaults::HINT));
-        return Ok(None);
-    }
     Ok(Some(Choice { file, is_named: false }))
 }
 
@@ -142,9 +137,7 @@ impl Compose {
             let mut unread = shell::problems(job, &environment, &settings, &project, &unset).await?;
             unread.extend(settings.outside.iter().map(|path| checkout.workdir.outside_problem(job, &choice, path)));
             unread.retain(|problem| !problems.contains(problem));
-            for problem in unread {
-                if job.input.defaults < Defaults::V0_4 { job.warn(&problem) } else { problems.push(problem) }
-            }
+            problems.extend(unread);
         }
         let name = &job.input.id.name;
         let other_name = job.input.compose_project.as_ref().filter(|own| *own != name);
@@ -210,7 +203,6 @@ impl Inputs {
             name: &input.id.name,
             project: input.compose_project.as_deref(),
             spec: &input.spec,
-            defaults: input.defaults,
             secret_variables: &input.secrets.variables,
             file_variables: &self.file_variables,
             public_text: self.public_text.as_deref(),
@@ -247,7 +239,7 @@ fn report_unread(job: &Job, unread: &BTreeMap<String, Unread>) -> Vec<Unread> {
     let login = if job.input.spec.pull.is_some() { "check the login" } else { "log in with --pull-secret" };
     let mut stops = Vec::new();
     for (image, Unread { message, is_transient }) in unread {
-        if is_preview || job.input.defaults < Defaults::V0_4 {
+        if is_preview {
             job.warn(&format!("the VOLUME and HEALTHCHECK of {image} are not known: {message}"));
         } else {
             let advice = format!("check its name, {login}, or load it on a server with `cox image load`");

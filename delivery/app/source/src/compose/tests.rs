@@ -20,9 +20,7 @@ fn job_with(program: &'static str, spec: serde_json::Value) -> Job {
 }
 
 fn job(spec: serde_json::Value) -> Job {
-    let mut job = Job::for_test(serde_json::from_value(spec).unwrap());
-    job.input.defaults = Defaults::CURRENT;
-    job
+    Job::for_test(serde_json::from_value(spec).unwrap())
 }
 
 /// The objects as text, or the error.
@@ -32,18 +30,16 @@ async fn preview(job: &Job, tree: &Tree) -> std::result::Result<String, String> 
 }
 
 #[test]
-fn manifests_and_older_defaults_win_unless_the_file_is_named() {
-    for (other, path, defaults, expected) in [
-        ("Dockerfile", None, Defaults::V0_3, true),
-        ("Dockerfile", None, Defaults::V0_2, false),
-        ("Dockerfile", Some("compose.yml"), Defaults::V0_2, true),
-        ("k8s/a.yaml", None, Defaults::V0_3, false),
-        ("chart/Chart.yaml", None, Defaults::V0_3, false),
-        ("k8s/a.yaml", Some("./compose.yml"), Defaults::V0_3, true),
+fn manifests_and_a_live_dockerfile_win_unless_the_file_is_named() {
+    for (other, path, expected) in [
+        ("Dockerfile", None, true),
+        ("Dockerfile", Some("compose.yml"), true),
+        ("k8s/a.yaml", None, false),
+        ("chart/Chart.yaml", None, false),
+        ("k8s/a.yaml", Some("./compose.yml"), true),
     ] {
         let (_directory, tree) = fixture(&[("compose.yml", ""), (other, POD)]);
         let mut job = job(serde_json::json!({"path": path}));
-        job.input.defaults = defaults;
         assert_eq!(choose(&job, &tree).unwrap().is_some(), expected, "{other} {path:?}");
         job.input.had_only_dockerfile = true;
         assert_eq!(choose(&job, &tree).unwrap().is_some(), path.is_some(), "{other} {path:?}");

@@ -18,7 +18,6 @@ mod templates_tests;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use app::spec::Defaults;
 use json::Value;
 use sandbox_spec::Output;
 
@@ -37,11 +36,9 @@ const MAX_OBJECTS: usize = 5000;
 pub async fn files(job: &Job, tree: &Tree, scratch: &Path) -> Result<Option<Vec<Value>>> {
     let spec = &job.input.spec;
     let mut layout = Layout::of(tree, spec.path.as_deref())?;
-    if job.input.defaults >= Defaults::V0_3 {
-        let examples = layout.take_examples();
-        if !examples.is_empty() {
-            job.note(&format!("skipping examples: {}", some_of(&Vec::from_iter(examples.iter().map(String::as_str)))));
-        }
+    let examples = layout.take_examples();
+    if !examples.is_empty() {
+        job.note(&format!("skipping examples: {}", some_of(&Vec::from_iter(examples.iter().map(String::as_str)))));
     }
     if !matches!(layout.unit, Some(Unit::Chart(_))) && (spec.values.is_some() || !spec.values_files.is_empty()) {
         return Err(Error::revision(format!("values are set, but there is no Helm chart in {:?}", layout.root)));

@@ -1,11 +1,10 @@
 //! The API server that helm sees: a loopback port that serves discovery, and relays the reads of `lookup`.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, TcpListener};
 
-use app::spec::Defaults;
 use futures::{StreamExt as _, stream};
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use hyper::service::service_fn;
@@ -41,7 +40,6 @@ pub struct Session<'a> {
     job: &'a Job,
     discovery: Discovery<'a>,
     replies: RefCell<BTreeMap<Query, Reply>>,
-    has_lookups: Cell<bool>,
     /// Of the last run. Helm stops at it.
     failure: RefCell<Option<(Query, Reply)>>,
 }
@@ -50,17 +48,12 @@ impl<'a> Session<'a> {
     /// `future` are kinds that count as served, and have no objects.
     pub fn new(job: &'a Job, future: Vec<Resource>) -> Self {
         let discovery = Discovery { cluster: &job.input.cluster, future };
-        Self { job, discovery, replies: RefCell::default(), has_lookups: Cell::new(false), failure: RefCell::default() }
+        Self { job, discovery, replies: RefCell::default(), failure: RefCell::default() }
     }
 
     /// Makes `query` find `object`, whatever the cluster has.
     pub fn assume(&self, query: Query, object: &Value) {
         self.replies.borrow_mut().insert(query, Reply::Found(object.to_string()));
-    }
-
-    /// Whether the chart has called `lookup`.
-    pub fn has_lookups(&self) -> bool {
-        self.has_lookups.get()
     }
 
     /// Whether helm's output may quote something of the cluster.
@@ -136,22 +129,14 @@ impl<'a> Session<'a> {
     async fn respond(&self, path: &str, data: Data) -> Response<String> {
         let query = match self.discovery.route(path) {
             Route::Document(document) => return response(StatusCode::OK, document.to_string()),
-            Route::Unserved => None,
-            Route::Objects(query) => Some(query),
+            Route::Unserved => return status(StatusCode::NOT_FOUND),
+            Route::Objects(query) => query,
         };
-        self.has_lookups.set(true);
-        let Some(query) = query else { return status(StatusCode::NOT_FOUND) };
         let known = self.replies.borrow().get(&query).cloned();
         let reply = match (known, &self.job.reader) {
             (Some(reply), _) => reply,
             (None, Some(reader)) if data == Data::Real => {
-                let mut reply = reader.read(&query).await;
-                // With version 0.2 every lookup found nothing, and the chart was deployed.
-                if matches!(reply, Reply::Forbidden) && self.job.input.defaults == Defaults::V0_2 {
-                    let problem = format!("a lookup finds nothing, because the App may not {}", query.right());
-                    self.job.warn(&format!("{problem}; {}", Defaults::HINT));
-                    reply = Reply::NotFound;
-                }
+                let reply = reader.read(&query).await;
                 if let Reply::Found(body) = &reply {
                     super::inputs::add_lookup(self.job, body);
                 }

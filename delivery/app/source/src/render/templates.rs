@@ -4,12 +4,10 @@
 //! `memory`, helm takes the last release from a file, and does not check the rendered objects against that server.
 
 use app::Right;
-use app::spec::Defaults;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use json::{Value, json};
 use sandbox_spec::{Command, Output};
 use serde::Deserialize;
-use views::Object;
 use views::core::v1::Secret;
 
 use super::crds::Listing;
@@ -75,9 +73,8 @@ impl<'a> Render<'a> {
         let template = Verb::Template { is_upgrade: input.upgrade };
         // This tells which CRDs the chart brings. It may fail for want of `lookup`.
         let offline = self.run_offline(template).await?;
-        let as_offline = || self.show(&offline, template).map(Listing::into_objects);
         if input.cluster.resources.is_empty() {
-            return as_offline();
+            return self.show(&offline, template).map(Listing::into_objects);
         }
         let listing = self.parse(&offline, template).ok();
         let crds = match &listing {
@@ -85,20 +82,6 @@ impl<'a> Render<'a> {
             None => self.show_crds().await?,
         };
         let session = Session::new(self.job, crds.iter().flat_map(resources_of).collect());
-        if input.defaults == Defaults::V0_2 {
-            let output = session.run(self.online(template), Data::Real).await?;
-            if !session.has_lookups() {
-                if let (Some(ours), Ok(helms)) = (&listing, self.parse(&output, template))
-                    && self.is_public
-                    && kinds(ours) != kinds(&helms)
-                {
-                    let difference = "the chart renders other objects than with helm, as its .Capabilities differ";
-                    self.job.warn(&format!("{difference}; {}", Defaults::HINT));
-                }
-                return as_offline();
-            }
-            return self.finish(&session, template, &output).await.map(Listing::into_objects);
-        }
         let listing = match listing {
             Some(listing) => {
                 self.program.log_warnings(self.job, &offline, self.is_public);
@@ -250,11 +233,6 @@ impl<'a> Render<'a> {
         let templated = documents::parse(&source, manifest.as_bytes()).map_err(Error::revision)?;
         Ok(Listing { crds: Vec::new(), templated })
     }
-}
-
-/// The version and kind of each object. Names may be random.
-fn kinds(listing: &Listing) -> Vec<[&str; 2]> {
-    listing.templated.iter().map(Object::of).map(|object| [object.api_version(), object.kind()]).collect()
 }
 
 /// The error for a lookup that failed. Unless `is_literal`, its namespace or name came from another lookup.

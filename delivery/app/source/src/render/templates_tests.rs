@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use app::spec::Defaults;
 use app::{Log, Step};
 use futures::future::LocalBoxFuture;
 use json::{Value, json};
@@ -49,7 +48,6 @@ fn job() -> Job {
     let secrets =
         Resource { api_version: "v1".into(), kind: "Secret".into(), plural: "secrets".into(), is_namespaced: true };
     (job.input.cluster.version, job.input.cluster.resources) = ("v1.36.0".into(), vec![secrets]);
-    job.input.defaults = Defaults::CURRENT;
     job.reader = Some(Box::new(Cluster));
     job
 }
@@ -76,9 +74,9 @@ async fn helm_keeps_what_it_looks_up_and_only_other_passwords_get_a_warning() {
         secret(name, &format!(r#"{{{{ dig "data" "password" (randAlphaNum 20 | b64enc) {found} }}}}"#))
     };
     let all = [kept("db"), kept("new"), secret("random", "{{ randAlphaNum 20 | b64enc }}")].join("---\n");
-    for (defaults, upgrade) in [(Defaults::V0_2, true), (Defaults::V0_3, false), (Defaults::V0_3, true)] {
+    for upgrade in [false, true] {
         let mut job = job();
-        (job.input.defaults, job.input.upgrade) = (defaults, upgrade);
+        job.input.upgrade = upgrade;
         let (objects, log) = render(job, &[("templates/a.yaml", &all)]).await;
         assert_eq!(objects.unwrap()[0]["data"]["password"], STORED);
         assert!(log.contains("password of Secret random") && log.matches("warning").count() == 1, "{log}");
@@ -117,15 +115,9 @@ async fn helm_sees_the_revision_and_the_kinds_of_its_crds() {
                  {{ .Capabilities.APIVersions.Has `policy/v1beta1` }}";
     let plain = "apiVersion: b.test/v1\nkind: A\nmetadata: {name: b}\n\
                  found: {{ len (lookup `b.test/v1` `A` `` `x`) }}";
-    let literal = "apiVersion: b.test/v1\nkind: A\nmetadata: {name: b}";
-    for (defaults, upgrade, plain, expected) in [
-        (Defaults::V0_3, false, plain, "1 false 36 true false"),
-        (Defaults::V0_3, true, plain, "7 true 36 true false"),
-        (Defaults::V0_2, true, plain, "1 true 36 true false"),
-        (Defaults::V0_2, true, literal, "1 true 36 false true"),
-    ] {
+    for (upgrade, expected) in [(false, "1 false 36 true false"), (true, "7 true 36 true false")] {
         let mut job = job();
-        (job.input.defaults, job.input.upgrade, job.input.helm_revision) = (defaults, upgrade, 7);
+        (job.input.upgrade, job.input.helm_revision) = (upgrade, 7);
         let files = [("crds/a.yaml", crd), ("templates/a.yaml", facts), ("templates/b.yaml", plain)];
         let objects = render(job, &files).await.0.unwrap();
         assert_eq!(objects.len(), 3);
