@@ -24,6 +24,12 @@ views::view! {
         service_account_name: &'a str = "serviceAccountName",
         role: &'a str,
         checks: Checks<'a>,
+        promotion: Promotion<'a>,
+    }
+
+    struct Promotion<'a> {
+        /// That of the App whose images are promoted.
+        namespace: &'a str,
     }
 
     struct Checks<'a> {
@@ -70,6 +76,7 @@ impl Plugin for AppAuthor {
             "" => self.check_default_account(request, fields, object::name(app), objects)?,
             name => needs.push(impersonate("spec.serviceAccountName", name)),
         }
+        self.check_promotion(request, fields.promotion(), objects)?;
         add_secrets(&spec, "spec", &mut needs);
         let (load, drill) = (fields.checks().load(), fields.checks().drill());
         for (check, settings, verb, resource) in
@@ -111,6 +118,31 @@ impl AppAuthor {
         }
         // The role has no rules until it has been aggregated, and the account may have further bindings.
         self.require(request, &impersonate("the default ServiceAccount", &format!("app-{app}")), objects)
+    }
+
+    /// The controller lets the App's namespace use the promoted images, so the author must be able to run them where
+    /// they are. A promotion names its images by ID, so one that stays as it is gives nothing more to later authors.
+    fn check_promotion(
+        &self,
+        request: &Request<'_>,
+        promotion: Promotion<'_>,
+        objects: &dyn Objects,
+    ) -> Result<(), Status> {
+        let (user, namespace) = (request.user, promotion.namespace());
+        let is_unchanged =
+            request.old.is_some_and(|old| App::of_map(old).spec().promotion().json() == promotion.json());
+        if promotion.json().is_null() || is_unchanged || namespace == request.namespace {
+            return Ok(());
+        }
+        let run = Attributes { namespace, ..Attributes::resource(user, "create", "", "pods") };
+        if self.authorizer.authorize(&run, objects).is_allowed() {
+            return Ok(());
+        }
+        Err(request.forbidden(&format!(
+            "spec.promotion takes images from namespace {namespace:?}, and so needs the right to create pods there, \
+             which user {:?} lacks",
+            user.name
+        )))
     }
 
     fn require(&self, request: &Request<'_>, need: &Need<'_>, objects: &dyn Objects) -> Result<(), Status> {
@@ -168,9 +200,9 @@ fn add_secrets<'a>(value: &'a Value, path: &str, needs: &mut Vec<Need<'a>>) {
 
 #[cfg(test)]
 mod tests {
-    use apiserver_auth::UserInfo;
     use apiserver_auth::objects::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
     use apiserver_auth::testing::Cluster;
+    use apiserver_auth::{Decision, UserInfo};
 
     use super::*;
     use crate::testing::{Ask, may, refusal};
@@ -218,6 +250,37 @@ mod tests {
         assert_eq!(refused(&[], Ask::update(APPS, suspended, old())), "");
         let moved = app(json!({"url": "b", "serviceAccountName": "ci"}));
         assert!(refused(&[], Ask::update(APPS, moved, old())).contains("impersonate"));
+    }
+
+    #[test]
+    fn a_new_promotion_needs_a_right_in_its_sources_namespace() {
+        struct InNamespaces(&'static [&'static str]);
+        impl Authorizer for InNamespaces {
+            fn authorize(&self, attributes: &Attributes<'_>, _: &dyn Objects) -> Decision {
+                match self.0.contains(&attributes.namespace) {
+                    true => Decision::Allow("test".into()),
+                    false => Decision::NoOpinion(String::new()),
+                }
+            }
+        }
+        let plugin = AppAuthor { rbac: Arc::default(), authorizer: Arc::new(InNamespaces(&["ns", "staging"])) };
+        let promoted = |namespace: &str, image: &str, path: &str| {
+            app(json!({"path": path, "promotion": {"namespace": namespace, "images": [{"reference": image}]}}))
+        };
+        let old = || promoted("other", "a", "k8s");
+        for (case, ask, is_refused) in [
+            ("own namespace", Ask::create(APPS, promoted("ns", "a", "k8s")), false),
+            ("rights in both", Ask::update(APPS, promoted("staging", "a", "k8s"), old()), false),
+            ("a copied App", Ask::create(APPS, old()), true),
+            ("no namespace", Ask::create(APPS, promoted("", "a", "k8s")), true),
+            ("another image", Ask::update(APPS, promoted("other", "b", "k8s"), old()), true),
+            ("another field", Ask::update(APPS, promoted("other", "a", "prod"), old()), false),
+            ("removed", Ask::update(APPS, app(json!({})), old()), false),
+        ] {
+            let message = refusal(&plugin, ask, &Cluster::default());
+            let expected = if is_refused { "needs the right to create pods there" } else { "" };
+            assert!(message.contains(expected) && message.is_empty() != is_refused, "{case}: {message}");
+        }
     }
 
     #[test]

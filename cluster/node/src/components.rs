@@ -64,6 +64,7 @@ pub fn kubelet_config(layout: &Layout, machine: &Machine) -> Result<kubelet::Con
     config.other_features.push(app_source::remote::FEATURE.to_owned());
     config.other_features.push(app_source::remote::OPTIONS_FEATURE.to_owned());
     config.other_features.push(app_source::remote::GUARDS_FEATURE.to_owned());
+    config.other_features.push(app_source::remote::PROMOTION_FEATURE.to_owned());
     if machine.routes_pods {
         let settings = startup::node_network::published(layout, machine.pod_network, keys::peer::is_server(layout)?)?;
         config.node_annotations.insert(pod_network::ANNOTATION.to_owned(), settings.annotation());

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Client;
 use kube::api::PostParams;
-use kubelet::sharing::object::{self, SharedImage, Spec};
+use kubelet::sharing::object::{self, PROMOTED_ANNOTATION, SharedImage, Spec};
 use kubelet_runtime::images::{Origin, Store};
 use views::core::v1::Namespace;
 
@@ -52,6 +52,30 @@ pub async fn share_app_image(client: &Client, spec: Spec) -> Result<()> {
             shared.metadata.owner_references = owners(client, &shared.spec.tag).await?;
             api.create(&params, &shared).await.with_context(failed)?
         }
+    };
+    Ok(())
+}
+
+/// Shares another App's image under `spec.tag`, and lets the Pods of that tag's namespace use it. The caller must have
+/// checked that they may.
+///
+/// # Errors
+/// The namespace does not exist, or the SharedImage cannot be written. The call can be repeated.
+pub async fn share_promoted_image(client: &Client, spec: Spec) -> Result<()> {
+    let (api, params, name) = (Api::<SharedImage>::all(client.clone()), PostParams::default(), spec.name());
+    let failed = || format!("write SharedImage {name}");
+    let mut shared = SharedImage::new(Spec { shared_at: Timestamp::now().to_string(), ..spec });
+    shared.metadata.owner_references = owners(client, &shared.spec.tag).await?;
+    let owner = shared.metadata.owner_references.iter().flatten().next();
+    let uid = owner.context("its namespace does not exist").with_context(failed)?.uid.clone();
+    shared.metadata.annotations = Some([(PROMOTED_ANNOTATION.to_owned(), uid)].into());
+    match object::get(client, &name).await.with_context(failed)? {
+        // A deleted namespace of the same name has left it.
+        Some(existing) => {
+            shared.metadata.resource_version = existing.metadata.resource_version;
+            api.replace(&name, &params, &shared).await.with_context(failed)?
+        }
+        None => api.create(&params, &shared).await.with_context(failed)?,
     };
     Ok(())
 }

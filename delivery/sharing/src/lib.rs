@@ -28,7 +28,7 @@ use kubelet::sharing::object::whole_tag;
 pub use kubelet::sharing::object::{FEATURE, Spec};
 use kubelet_runtime::images::{Record, Reference, Store, architecture};
 
-pub use self::apps::{name_app_image, publish_app_image, share_app_image};
+pub use self::apps::{name_app_image, publish_app_image, share_app_image, share_promoted_image};
 use self::plan::Rights;
 pub use self::queries::{needed, origin};
 use self::reconcile::{Reconciler, Run};

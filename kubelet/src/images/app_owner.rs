@@ -15,12 +15,13 @@ use views::core::v1::Namespace;
 use super::has_image;
 use crate::agent::Agent;
 use crate::sharing::Source;
-use crate::sharing::object::{self, object_name};
+use crate::sharing::object::{self, PROMOTED_ANNOTATION, object_name};
 use crate::spec;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether the stored image `id`, which has the App's name `tag`, belongs to the namespace that is now called `name`.
+/// Whether the stored image `id`, which has the App's name `tag`, was built for the namespace that is now called
+/// `name`, or promoted to it.
 ///
 /// # Errors
 /// The API server or the image store cannot be read.
@@ -35,7 +36,7 @@ async fn check(agent: &Agent, name: &str, id: &str, tag: &str) -> Result<bool> {
     let Some(namespace) = found.first().map(|found| Namespace::of(found).metadata()) else { return Ok(false) };
     let config = image_config(agent, id).await.context("read the image's config")?;
     if let Some(uid) = config["config"]["Labels"][app_image::LABEL].as_str().and_then(app_image::namespace_uid) {
-        return Ok(uid == namespace.uid());
+        return Ok(uid == namespace.uid() || is_promoted_to(agent, namespace.uid(), id, tag).await?);
     }
     // An earlier release built it, and recorded the UID only as the owner of its SharedImage. That object is gone once
     // the image is released, though a workload may still use the image.
@@ -53,6 +54,13 @@ async fn check(agent: &Agent, name: &str, id: &str, tag: &str) -> Result<bool> {
     let shared = object::get(&agent.client, &object_name(tag, architecture())).await.context("read the SharedImage")?;
     let owners = shared.and_then(|shared| shared.metadata.owner_references).unwrap_or_default();
     Ok(owners.iter().any(|owner| owner.uid == namespace.uid()))
+}
+
+/// A promoted image has the label of the namespace that built it, so only its SharedImage shows who else may use it.
+async fn is_promoted_to(agent: &Agent, namespace_uid: &str, id: &str, tag: &str) -> Result<bool> {
+    let shared = object::get(&agent.client, &object_name(tag, architecture())).await.context("read the SharedImage")?;
+    let annotations = shared.filter(|shared| shared.spec.image_id == id).and_then(|shared| shared.metadata.annotations);
+    Ok(annotations.is_some_and(|all| all.get(PROMOTED_ANNOTATION).is_some_and(|uid| uid == namespace_uid)))
 }
 
 /// Whether a Pod of the namespace that was `created` at this time has run the image on this node. An image without a

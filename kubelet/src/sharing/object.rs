@@ -16,6 +16,8 @@ pub const PLURAL: &str = "sharedimages";
 pub const FEATURE: &str = "CoxswainImageSharing";
 /// Set on a Node to make its kubelet follow SharedImages. The kubelet removes it when it does.
 pub const START_ANNOTATION: &str = "coxswain/start-image-sharing";
+/// On the SharedImage of an App's image that was promoted: the UID of the namespace that got it.
+pub const PROMOTED_ANNOTATION: &str = "delivery.coxswain.io/promoted-to";
 /// Holds [`Spec::revisions`] as JSON. An annotation needs no new schema, and servers of the previous release keep it.
 const REVISIONS_ANNOTATION: &str = "coxswain/revision-images";
 

@@ -25,6 +25,8 @@ pub const FEATURE: &str = "CoxswainAppBuild";
 pub const OPTIONS_FEATURE: &str = "CoxswainAppBuildOptions";
 /// Of the nodes that also apply a namespace's guards.
 pub const GUARDS_FEATURE: &str = "CoxswainAppBuildGuards";
+/// Of the nodes that run images which were promoted from another namespace.
+pub const PROMOTION_FEATURE: &str = "CoxswainAppPromotion";
 /// The kubelet's operation below `/stream/`.
 pub const OPERATION: &str = "build-app";
 
