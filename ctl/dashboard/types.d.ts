@@ -333,6 +333,8 @@ export interface App {
   name: string;
   created: number | null;
   health: Health;
+  /** As `cox app list` prints it. */
+  state: string;
   source: string;
   /** The last good revision, or nothing. */
   live: string;

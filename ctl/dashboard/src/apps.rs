@@ -65,6 +65,7 @@ fn rows(mut world: World, apps: &[Value], now: i64) -> Value {
             "name": app.key.name,
             "created": api::time::parse_rfc3339(view.metadata().creation_timestamp()).ok(),
             "health": verdicts.verdict(&app.key),
+            "state": verdicts.app_health(&app.key).state.name(),
             "source": util::redact::url(source),
             "live": view.status().last_applied_revision(),
             "problem": if cause.health.is_problem() { cause.root_cause().text.as_str() } else { "" },

@@ -230,6 +230,10 @@ pub struct Cause {
     /// The container that is the subject of `text`, unless it is an init container.
     #[serde(skip)]
     pub container: Option<String>,
+    /// Tells this failure from others that the object can have for the same reason, such as a commit or a disk. It
+    /// stays the same while the failure lasts, and quotes no output.
+    #[serde(skip)]
+    pub variant: Option<String>,
     /// Replaces the text in comparisons, if that has parts that differ between alike Pods.
     #[serde(skip)]
     signature: Option<String>,
@@ -279,6 +283,7 @@ impl Cause {
             alike: Vec::new(),
             causes: Vec::new(),
             container: None,
+            variant: None,
             signature: None,
             asides: Vec::new(),
             followups: Vec::new(),
@@ -358,6 +363,11 @@ impl Cause {
         self.next.retain(|other| Some(other) != self.log_command.as_ref());
         self.undo_command = Some(step.clone());
         self.next.insert(0, step);
+    }
+
+    pub(crate) fn with_variant(mut self, variant: impl Into<String>) -> Self {
+        self.variant = Some(variant.into());
+        self
     }
 
     pub(crate) fn about(mut self, topic: Topic) -> Self {

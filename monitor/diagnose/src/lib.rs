@@ -49,6 +49,7 @@ pub use notices::headline;
 pub use observed::Observations;
 pub use redact::{Redactor, secrets_of};
 pub use render::render;
+pub use rules::app::Idle;
 pub use sources::{APP, GATEWAY, ROUTES, SOURCES, Source, kind_name};
 pub use standby::StandbyCopy;
 pub use text::clean;

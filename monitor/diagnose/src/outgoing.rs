@@ -13,7 +13,7 @@ use crate::sources::APP;
 use crate::world::{Change, Object, World};
 
 /// The fields that stay in an App's status, at any depth.
-const STATUS_FIELDS: [&str; 15] = [
+const STATUS_FIELDS: [&str; 16] = [
     "conditions",
     "failure",
     "fault",
@@ -24,6 +24,7 @@ const STATUS_FIELDS: [&str; 15] = [
     "reason",
     "revision",
     "runs",
+    "specHash",
     "startedAt",
     "status",
     "step",

@@ -8,7 +8,7 @@ import { objectLink } from '../lib/router.js';
 import { idOf, store } from '../lib/store.js';
 import { releaseChanges } from '../parts/app-actions.js';
 import { AGE, NAME, NAMESPACE, flexible } from '../parts/columns.js';
-import { healthIcon, healthLabel, rank } from '../parts/health.js';
+import { healthIcon, rank } from '../parts/health.js';
 import { copyButton, empty, failure, loading, page, warnings } from '../parts/states.js';
 import { table } from '../parts/table.js';
 
@@ -19,11 +19,13 @@ import { table } from '../parts/table.js';
 /** @typedef {App & {id: string, kind: string}} AppRow */
 /** @typedef {'log' | 'changes'} Part What a run can show. */
 
+const label = (/** @type {App} */ { state }) => state.replace(/^./, (first) => first.toUpperCase());
+
 /** @type {Column<AppRow>[]} */
 const COLUMNS = [
   {
-    title: 'Status', width: '140px', isSearched: true, text: (row) => healthLabel(row.health),
-    show: (row) => h('span.status', {}, healthIcon(row.health), h('span', {}, healthLabel(row.health))),
+    title: 'Status', width: '140px', isSearched: true, text: label,
+    show: (row) => h('span.status', {}, healthIcon(row.health), h('span', {}, label(row))),
     order: (row) => rank(row.health),
   },
   { title: 'Live', width: '100px', text: (row) => shortRevision(row.live) },
@@ -76,9 +78,14 @@ function logText({ head, skipped, tail }) {
   return `${head ?? ''}${gap}${tail ?? ''}`;
 }
 
-/** @param {AppRun} run @param {Child} buttons @param {Child} opened Its log or its changes, if one is open. */
-function runEntry(run, buttons, opened) {
-  const [health, outcome] = OUTCOMES[run.outcome] ?? ['notice', run.outcome];
+/**
+ * @param {AppRun} run @param {boolean} isHealthy Whether the App is.
+ * @param {Child} buttons @param {Child} opened Its log or its changes, if one is open.
+ */
+function runEntry(run, isHealthy, buttons, opened) {
+  const [tone, outcome] = OUTCOMES[run.outcome] ?? ['notice', run.outcome];
+  // The live run is green only while the App is.
+  const health = run.outcome === 'Live' && !isHealthy ? 'notice' : tone;
   const steps = (run.steps ?? []).map(({ step, milliseconds }) =>
     (milliseconds == null ? `${step}…` : `${step} ${duration(milliseconds / 1000)}`));
   const remarks = [TRIGGERS[run.trigger ?? ''], run.unchanged && 'unchanged, so nothing was applied', ...steps];
@@ -133,7 +140,8 @@ export function runsTab(subject, signal) {
     const button = (part) =>
       h('button', { onclick: () => toggle(run.number, part) }, `${own?.part === part ? 'Hide' : 'Show'} ${part}`);
     const hasChanges = own?.part === 'changes' || overview?.comparedRuns.includes(run.number);
-    return runEntry(run, [hasChanges && button('changes'), button('log')], own?.content());
+    const isHealthy = store.rows.get(idOf(subject.key))?.health === 'healthy';
+    return runEntry(run, isHealthy, [hasChanges && button('changes'), button('log')], own?.content());
   }
   function draw() {
     const runs = subject.object?.status?.runs ?? [];
@@ -142,7 +150,7 @@ export function runsTab(subject, signal) {
       : 'Changes are shown for the last five good releases, and for the last one whose rollout failed.';
     update(element, runs.length === 0 ? none : [runs.map(entry), h('p.muted', {}, note)]);
   }
-  const version = () => subject.object?.metadata.resourceVersion;
+  const version = () => `${subject.object?.metadata.resourceVersion} ${store.rows.get(idOf(subject.key))?.health}`;
   poll('app', { namespace, name }, { every: 10_000, signal, version }, (data) => {
     overview = data;
     draw();

@@ -1,6 +1,7 @@
 //! Reads what the `diagnose` engine needs through the Kubernetes API, with the caller's own rights. Only
 //! [`unblock()`] writes.
 
+mod app_health;
 mod custom;
 mod evidence;
 mod list;
@@ -11,6 +12,7 @@ mod unblock;
 mod verdict;
 mod watch;
 
+pub use app_health::{AppHealth, AppState};
 pub use evidence::{Question, explain};
 pub use list::{Collection, Snapshot, custom_objects, full_snapshot, snapshot, snapshot_with};
 pub use observe::{observe, standbys};

@@ -17,6 +17,9 @@ const MAX_REPORT_AGE: i64 = 120;
 /// A Pod, its owner and that one's owner.
 const MAX_OWNERS: usize = 3;
 
+/// An App is checked only if these can be read in its namespace.
+const APP_KINDS: [&str; 7] = ["Pod", "ReplicaSet", "Deployment", "StatefulSet", "DaemonSet", "Service", "Ingress"];
+
 static NO_EVIDENCE: LazyLock<Evidence> = LazyLock::new(|| Evidence { withholds_output: true, ..Evidence::default() });
 
 /// What a badge shows. It is serialized as `unknown`, or as the health.
@@ -98,6 +101,8 @@ impl<'w> Verdicts<'w> {
     pub fn verdict(&self, key: &Key) -> Verdict {
         match self.health(key) {
             Health::Healthy if !self.is_checked(key) => Verdict::Unknown,
+            // A suspended App's notice says nothing about its objects.
+            Health::Notice if key.kind == APP && !self.is_checked(key) => Verdict::Unknown,
             health => Verdict::Known(health),
         }
     }
@@ -165,7 +170,12 @@ impl<'w> Verdicts<'w> {
     fn is_checked(&self, key: &Key) -> bool {
         let is_fresh = self.world.observed_at().is_some_and(|time| self.now - time < MAX_REPORT_AGE);
         match key.kind.as_str() {
-            "Node" | "PersistentVolumeClaim" | "Namespace" | APP => is_fresh,
+            "Node" | "PersistentVolumeClaim" | "Namespace" => is_fresh,
+            APP => {
+                is_fresh
+                    && APP_KINDS.iter().all(|kind| self.world.covers(kind, &key.namespace))
+                    && self.engine.deployed_by(key).into_iter().all(|object| self.is_checked(object))
+            }
             "Service" => is_fresh && !self.unreported.get_or_init(|| self.find_unreported()).contains(key),
             kind if kind == "Ingress" || ROUTES.contains(&kind) => {
                 is_fresh && self.engine.links(key).iter().all(|service| self.is_checked(service))

@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use json::Value;
 use views::{ConditionStatus, ConditionType, List};
 
-use super::{SLOW, WORKLOADS, generic};
+use super::{SLOW, WORKLOADS, generic, workload};
 use crate::cause::{Cause, Health, Reason};
 use crate::engine::Engine;
-use crate::sources::APP;
+use crate::sources::{APP, ROUTES};
 use crate::text::{shell_word, with_message};
 use crate::time::Timestamp as _;
 use crate::world::{Key, Object};
@@ -17,6 +17,8 @@ const NAME_LABEL: &str = "delivery.coxswain.io/name";
 const NAMESPACE_LABEL: &str = "delivery.coxswain.io/namespace";
 /// Seconds after which a run counts as stalled. The default timeouts of its steps add up to less.
 const STALLED: i64 = 3600;
+/// The workloads whose Pods are meant to keep running.
+const SERVING: [&str; 3] = ["Deployment", "StatefulSet", "DaemonSet"];
 
 views::view! {
     struct App<'a> {
@@ -36,6 +38,7 @@ views::view! {
 
     struct Run<'a> {
         revision: &'a str,
+        spec_hash: &'a str = "specHash",
         outcome: Option<Outcome>,
         started_at: &'a str = "startedAt",
         steps: List<'a, StepTime<'a>>,
@@ -86,6 +89,7 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, app: &'w Object) -> Cause {
         }
         (Some(ConditionStatus::False), Some(NotReady::InvalidSpec)) => {
             let cause = Cause::broken(app, Reason::Condition, with_message("its spec is invalid", message));
+            let cause = cause.with_variant(reason);
             ("cannot deploy".to_owned(), cause.suggest(engine.command_on("edit", &app.key, "")))
         }
         (Some(ConditionStatus::False), Some(NotReady::PollFailed)) => {
@@ -97,10 +101,12 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, app: &'w Object) -> Cause {
             let step = format!("step {} failed", run.failure().step());
             let cause = Cause::broken(app, Reason::AppRunFailed, with_message(step, run.failure().message()));
             let cause = match run.failure().fault() {
-                Some(Fault::Revision) => {
-                    cause.suggest(logs).suggest(format!("push a fix, or {}", command(engine, app, "retry")))
-                }
-                _ => cause.aside("it is retried").suggest(logs),
+                Some(Fault::Revision) => cause
+                    .with_variant(variant(run, run.failure().step()))
+                    .suggest(logs)
+                    .suggest(format!("push a fix, or {}", command(engine, app, "retry"))),
+                // Each attempt may get to another step.
+                _ => cause.with_variant(variant(run, "retried")).aside("it is retried").suggest(logs),
             };
             let revision = short(run.revision());
             match run.outcome() {
@@ -109,12 +115,14 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, app: &'w Object) -> Cause {
             }
         }
         (Some(ConditionStatus::False), _) => {
-            ("cannot deploy".to_owned(), Cause::broken(app, Reason::Condition, with_message(reason, message)))
+            let cause = Cause::broken(app, Reason::Condition, with_message(reason, message));
+            ("cannot deploy".to_owned(), cause.with_variant(reason))
         }
         _ if run.outcome() == Some(Outcome::Running) => {
             let step = run.steps().iter().next_back().map_or("fetch", |step| step.step());
             let started = run.started_at().seconds().unwrap_or(engine.now);
             let cause = Cause::broken(app, Reason::AppRunStalled, format!("it is at step {step}"))
+                .with_variant(variant(run, "stalled"))
                 .aside(format!("the run started {} ago", engine.since(started)))
                 .suggest(logs)
                 .only_if(engine.has_lasted(started, STALLED));
@@ -130,6 +138,12 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, app: &'w Object) -> Cause {
     Cause::state(app, format!("{title} {text}{last_good}"), causes)
 }
 
+/// The same for every run of one revision and spec that ends in this way.
+fn variant(run: Run<'_>, end: &str) -> String {
+    let spec = run.spec_hash().get(..6).unwrap_or_default();
+    format!("{}/{end}/{spec}", short(run.revision())).trim_end_matches('/').to_owned()
+}
+
 /// No condition shows that the forge refuses commit statuses.
 fn undelivered_statuses<'w>(engine: &Engine<'w>, app: &'w Object) -> Vec<Cause> {
     Vec::from_iter(engine.event(app, &["CommitStatusFailed"]).map(|event| generic::warning(engine, app, event)))
@@ -137,7 +151,7 @@ fn undelivered_statuses<'w>(engine: &Engine<'w>, app: &'w Object) -> Vec<Cause> 
 
 /// The top-level objects that each App has deployed.
 pub(crate) fn objects_by_app<'w>(engine: &Engine<'w>) -> HashMap<&'w Key, Vec<&'w Object>> {
-    let kinds = WORKLOADS.into_iter().chain(["CronJob", "PersistentVolumeClaim", "Service", "Ingress"]);
+    let kinds = WORKLOADS.into_iter().chain(["CronJob", "PersistentVolumeClaim", "Service", "Ingress"]).chain(ROUTES);
     let objects = kinds.flat_map(|kind| engine.world.list(kind, None)).filter(|object| object.controller().is_none());
     let mut by_app: HashMap<&'w Key, Vec<&'w Object>> = HashMap::new();
     for object in objects {
@@ -154,15 +168,56 @@ pub(super) fn add_objects<'w>(engine: &Engine<'w>, app: &'w Object, chain: &mut 
     let is_problem = |cause: &Cause| cause.health.is_problem();
     let problem = |it| engine.diagnose(it).filter(is_problem).or_else(|| crate::data_risks::unsaved(engine, it));
     let mut problems: Vec<Cause> = own.filter_map(problem).collect();
-    // A Service or an Ingress only repeats the problem of its workload.
+    // A Service, an Ingress or a route only repeats the problem of its workload.
     if problems.iter().any(|problem| WORKLOADS.contains(&problem.object.kind.as_str())) {
-        problems.retain(|problem| !["Service", "Ingress"].contains(&problem.object.kind.as_str()));
+        let repeats = |kind: &str| ["Service", "Ingress"].contains(&kind) || ROUTES.contains(&kind);
+        problems.retain(|problem| !repeats(&problem.object.kind));
     }
-    if !problems.is_empty() && !chain.health.is_problem() {
+    if problems.is_empty() {
+        return add_idle_workloads(engine, app, chain);
+    }
+    if !chain.health.is_problem() {
         chain.text.push_str(", but its objects have problems");
     }
     chain.health = chain.health.max(crate::cause::worst(&problems));
     chain.causes.extend(problems);
+}
+
+/// Adds the workloads that are starting or scaled to 0. They have no problem, but the app may not serve.
+fn add_idle_workloads<'w>(engine: &Engine<'w>, app: &'w Object, chain: &mut Cause) {
+    for object in engine.objects_of_app(app).into_iter().filter(|object| SERVING.contains(&object.kind())) {
+        let is_idle = |cause: &Cause| cause.health == Health::Progressing || workload::desired(object) == 0;
+        if let Some(cause) = engine.diagnose(object).filter(is_idle) {
+            chain.health = chain.health.max(cause.health);
+            chain.causes.push(cause);
+        }
+    }
+}
+
+/// Why none of an App's workloads has replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Idle {
+    /// An autoscaler wakes at least one of them on demand.
+    Asleep,
+    Stopped,
+}
+
+impl Engine<'_> {
+    /// The top-level objects that an App has deployed, as far as they are in the world.
+    pub fn deployed_by(&self, app: &Key) -> Vec<&Key> {
+        let objects = self.world.get(app).map(|app| self.objects_of_app(app)).unwrap_or_default();
+        objects.into_iter().map(|object| &object.key).collect()
+    }
+
+    /// `None` if one of the App's Deployments, StatefulSets or DaemonSets should have Pods, or if it has none of these.
+    pub fn idleness(&self, app: &Key) -> Option<Idle> {
+        let mut workloads = self.objects_of_app(self.world.get(app)?);
+        workloads.retain(|object| SERVING.contains(&object.kind()));
+        if workloads.is_empty() || workloads.iter().any(|object| workload::desired(object) > 0) {
+            return None;
+        }
+        Some(if workloads.iter().any(|object| self.is_asleep(&object.key)) { Idle::Asleep } else { Idle::Stopped })
+    }
 }
 
 /// Says which App deploys an object, because it undoes a fix by hand. For a healthy object, it adds why the App's

@@ -24,6 +24,7 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, node: &'w Object) -> Cause {
     }
     let pressures = PRESSURES.iter().filter_map(|(kind, text)| {
         let cause = Cause::new(node, Health::Degraded, Reason::NodePressure, *text)
+            .with_variant(kind.as_str())
             .detail(node.true_condition(kind)?.message())
             .suggest(engine.command_on("describe", &node.key, ""));
         Some(cause.only_if(*kind != ConditionType::NetworkUnavailable || engine.has_lasted(node.created(), 2 * SLOW)))

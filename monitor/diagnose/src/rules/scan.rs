@@ -37,7 +37,8 @@ pub(crate) fn problems(engine: &Engine<'_>, namespace: Option<&str>) -> Vec<Caus
         namespace => {
             let mut cause = Cause::new(own, Health::Degraded, Reason::NewVulnerability, entry.text());
             cause.object = Key::new(entry.kind(), namespace, entry.name());
-            cause.suggest(engine.command(namespace, "scan"))
+            // A further finding moves the time.
+            cause.with_variant(entry.until()).suggest(engine.command(namespace, "scan"))
         }
     };
     entries.iter().map(Problem::of).filter(is_current).map(cause).map(Cause::finish).collect()

@@ -34,6 +34,7 @@ pub(super) fn of_node(engine: &Engine<'_>, node: &Object) -> Vec<Cause> {
             left => format!("expires in {}, and was not renewed", span(left)),
         };
         degraded(node, Reason::CertificateExpiring, format!("its certificate {} {state}", certificate.name))
+            .with_variant(certificate.name.as_str())
             .suggest(format!("run `cox certificates` on {}", node.name()))
     }));
     causes.extend(report.backup_failure.as_ref().map(|failure| {
@@ -60,7 +61,7 @@ fn filling(node: &Object, disk: &Disk) -> Option<Cause> {
         Some(claim) => format!("remove files from claim {claim}, move it with `cox volume move`, or enlarge the disk"),
         None => "free some space, or enlarge the disk".to_owned(),
     };
-    Some(cause.detail(format!("{free} free")).detail(largest(disk)).suggest(step))
+    Some(cause.with_variant(disk.path.as_str()).detail(format!("{free} free")).detail(largest(disk)).suggest(step))
 }
 
 /// An older server names the claim only in the description.

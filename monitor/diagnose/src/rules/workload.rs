@@ -160,8 +160,11 @@ fn stalled(engine: &Engine<'_>, workload: &Object) -> Option<Cause> {
     let condition = workload.false_condition(ConditionType::Progressing).filter(|_| is_current)?;
     let cause =
         Cause::broken(workload, Reason::RolloutStalled, with_message("its rollout has stalled", condition.message()));
+    // A run that was killed can leave it waiting with one new replica. The message has the way to go on.
+    let hold = workload.true_condition("Canary").map(|condition| condition.message());
     Some(
         cause
+            .detail(hold.unwrap_or_default())
             .suggest(engine.command_on("describe", &workload.key, ""))
             .follow(Followup::Revision(workload.key.clone())),
     )

@@ -66,6 +66,27 @@ fn an_app_and_its_workloads_refer_to_each_other() {
 }
 
 #[test]
+fn an_app_without_replicas_does_not_pass_for_running() {
+    let mut objects = deployed(pod("p", running(600, true)));
+    objects.retain(|object| object["kind"] == "Deployment");
+    merge(&mut objects[0], &json!({"spec": {"replicas": 0}}));
+    objects.push(app("True", "Deployed", json!({})));
+    assert_has(&explain(objects.clone(), "App"), "Deployment shop is scaled to 0");
+    assert_eq!(engine(&world(objects)).idleness(&key("App", "shop")), Some(crate::Idle::Stopped));
+}
+
+#[test]
+fn a_rollout_that_is_still_held_after_its_deadline_says_how_to_go_on() {
+    let mut objects = deployed(pod("p", running(600, true)));
+    let conditions = json!([{"type": "Progressing", "status": "False", "message": "timed out"},
+        {"type": "Canary", "status": "True", "message": "remove the annotation to go on"}]);
+    merge(&mut objects[0], &json!({"metadata": {"generation": 1}, "status": {"conditions": conditions}}));
+    let text = explain(objects, "Deployment");
+    assert_has(&text, "its rollout has stalled: timed out");
+    assert_has(&text, "remove the annotation to go on");
+}
+
+#[test]
 fn a_refused_commit_status_is_shown_however_many_other_warnings_there_are() {
     let events = ["CommitStatusFailed", "X", "Y", "Z"].map(|reason| event("App", "shop", reason, "a message"));
     let text = explain(events.into_iter().chain([app("True", "Deployed", json!({}))]), "App");
