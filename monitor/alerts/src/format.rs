@@ -80,7 +80,9 @@ fn annotations(alert: &Alert) -> Value {
 fn labels(alert: &Alert) -> Value {
     let Subject { kind, namespace, name } = &alert.object;
     let mut labels = json!({"alertname": alert.name, "severity": alert.severity.name()});
-    for (label, value) in [("cluster", &alert.cluster), ("kind", kind), ("namespace", namespace), ("name", name)] {
+    let (cluster, cause) = (&alert.cluster, &alert.causes.join(","));
+    let optional = [("cluster", cluster), ("kind", kind), ("namespace", namespace), ("name", name), ("cause", cause)];
+    for (label, value) in optional {
         if !value.is_empty() {
             labels[label] = value.as_str().into();
         }

@@ -68,7 +68,11 @@ pub(crate) struct Alert {
     /// The label `alertname`. With the object it identifies the problem.
     pub name: String,
     pub object: Subject,
-    /// Fixed when the alert fires, as is the severity, because Alertmanager identifies an alert by its labels.
+    /// The label `cause`: the ways in which the object failed. An alert without any stands for all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub causes: Vec<String>,
+    /// Fixed when the alert fires, as are the causes and the severity, because Alertmanager identifies an alert by its
+    /// labels.
     pub cluster: String,
     pub severity: Severity,
     pub summary: String,
@@ -85,13 +89,20 @@ pub(crate) struct Alert {
     /// Since when the problem has not been found. A new leader starts this over.
     #[serde(skip)]
     pub absent_since: Option<i64>,
+    /// When a pending alert's problem was last critical.
+    #[serde(skip)]
+    pub critical_at: Option<i64>,
 }
 
 impl Alert {
-    /// 16 hex digits, equal for all occurrences of the problem.
+    /// 16 hex digits, equal for all occurrences of the same failure.
     pub fn fingerprint(&self) -> String {
         let Subject { kind, namespace, name } = &self.object;
-        short_digest(&[&self.cluster, &self.name, kind, namespace, name].map(String::as_str).join("\0"), 8)
+        let mut parts = Vec::from([&self.cluster, &self.name, kind, namespace, name].map(String::as_str));
+        if !self.causes.is_empty() {
+            parts.extend(self.causes.iter().map(String::as_str).chain([self.severity.name()]));
+        }
+        short_digest(&parts.join("\0"), 8)
     }
 
     /// The notifications that `receiver` has yet to get.

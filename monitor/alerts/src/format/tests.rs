@@ -8,6 +8,7 @@ fn alert() -> Alert {
     Alert {
         name: "DeploymentUnhealthy".to_owned(),
         object: Subject::new("Deployment", "shop", "web"),
+        causes: vec!["Container/1".to_owned(), "Image/2".to_owned()],
         cluster: "prod".to_owned(),
         severity: Severity::Critical,
         summary: "down".to_owned(),
@@ -28,7 +29,7 @@ fn body(kind: Kind, message: &Message) -> Value {
 #[test]
 fn webhooks_and_alertmanager_get_its_formats() {
     let labels = json!({"alertname": "DeploymentUnhealthy", "severity": "critical", "cluster": "prod",
-        "kind": "Deployment", "namespace": "shop", "name": "web"});
+        "kind": "Deployment", "namespace": "shop", "name": "web", "cause": "Container/1,Image/2"});
     let (annotations, start) = (json!({"summary": "down", "description": "down\n└─ why"}), "1970-01-01T00:01:00Z");
     // The start of an alert that has ended meanwhile is still sent as a start.
     let (ended, fingerprint) = (vec![Alert { ended: Some(120), ..alert() }], alert().fingerprint());

@@ -1,18 +1,20 @@
 //! Turns chains of causes into findings: one for each object that is at fault, however many others it affects.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::RangeInclusive;
 
 use diagnose::{Cause, Health, Key, Reason, World, kind_name};
 use views::core::v1::{Node, Pod};
 use views::{ConditionStatus, ConditionType};
 
+use super::causes;
 use crate::state::{Severity, Subject, truncate};
 
 const MAX_SUMMARY: usize = 300;
 const MAX_DESCRIPTION: usize = 1500;
 /// The longest name of an object.
 const MAX_LABEL: usize = 253;
+const MAX_CAUSES: usize = 4;
 /// The other affected objects that a description names. The rest are counted.
 const MAX_NAMED: usize = 5;
 /// A Pod that finds no node is blamed on a failed node if it was created this many seconds after the failure. A node's
@@ -27,6 +29,8 @@ const PRESSURES: [ConditionType; 3] =
 pub(crate) struct Finding {
     pub name: String,
     pub object: Subject,
+    /// The different ways in which the object fails, sorted. Empty if the name says all.
+    pub causes: Vec<String>,
     pub severity: Severity,
     pub summary: String,
     pub description: String,
@@ -45,6 +49,7 @@ struct Group {
     identity: Identity,
     /// The first chain that leads here, without the branches that lead elsewhere.
     chain: Cause,
+    causes: BTreeSet<String>,
     severity: Severity,
     /// The outermost objects of the other chains.
     others: Subjects,
@@ -82,6 +87,7 @@ pub(crate) fn findings(chains: &[Cause], world: &World) -> Vec<Finding> {
                 groups.push(Group {
                     identity,
                     chain,
+                    causes: BTreeSet::new(),
                     severity,
                     others: Subjects::default(),
                     affected: Subjects::default(),
@@ -96,10 +102,15 @@ pub(crate) fn findings(chains: &[Cause], world: &World) -> Vec<Finding> {
 
 impl Group {
     fn add(&mut self, path: &[&Cause], world: &World) {
-        let own = path.iter().find(|cause| workload(&cause.object, world) == self.identity.object);
-        if own.is_some_and(|cause| cause.health == Health::Broken) {
+        let is_own = |cause: &&Cause| workload(&cause.object, world) == self.identity.object;
+        let own: Vec<&Cause> = path.iter().copied().filter(is_own).collect();
+        if own.first().is_some_and(|cause| cause.health == Health::Broken) {
             self.severity = Severity::Critical;
         }
+        self.causes.extend(match path.iter().find(|cause| has_own_alert(cause)) {
+            Some(cause) => causes::variant(cause),
+            None => causes::of_object(&own, world),
+        });
         let outermost = path.first().filter(|top| top.object != self.chain.object);
         if let Some(top) = outermost.map(|top| workload(&top.object, world))
             && top != self.identity.object
@@ -123,7 +134,8 @@ impl Group {
         }
         let Identity { name, object } = self.identity;
         let summary = truncate(&self.chain.summary(), MAX_SUMMARY);
-        Finding { name, object, severity: self.severity, summary, description, affected: self.affected.ordered }
+        let causes = self.causes.into_iter().take(MAX_CAUSES).collect();
+        Finding { name, object, causes, severity: self.severity, summary, description, affected: self.affected.ordered }
     }
 }
 
@@ -184,8 +196,7 @@ fn time(text: &str) -> Option<i64> {
 
 fn identify(path: &[&Cause], world: &World, failures: &[NodeFailure]) -> Identity {
     if let Some(cause) = path.iter().find(|cause| has_own_alert(cause)) {
-        let reason = json::to_value(cause.reason).unwrap_or_default();
-        return Identity { name: reason.as_str().unwrap_or_default().to_owned(), object: subject(&cause.object) };
+        return Identity { name: causes::name(cause.reason), object: subject(&cause.object) };
     }
     let Some(last) = path.last() else { return Identity { name: String::new(), object: Subject::cluster() } };
     let pod = world.get(&last.object).filter(|it| it.key.kind == "Pod").map(|it| Pod::of(it));
@@ -207,7 +218,7 @@ pub(crate) fn unhealthy(object: &Subject) -> String {
 }
 
 /// Whether the cause is an alert by its reason. A warning that lasts for days must not hide a later failure of the same
-/// object. Other reasons take turns within one problem, as a crash and a failed probe do.
+/// object. Other reasons are the [`causes`] of one problem, which ends when the object is healthy.
 fn has_own_alert(cause: &Cause) -> bool {
     (cause.object.kind == "Node" && cause.reason != Reason::State)
         || matches!(cause.reason, Reason::VolumeFilling | Reason::CertificateExpiring)

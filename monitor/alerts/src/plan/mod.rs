@@ -1,5 +1,6 @@
 //! The decisions, without IO or a clock: which problems are one alert, when it starts and ends, and who is sent what.
 
+mod causes;
 pub(crate) mod deliver;
 pub(crate) mod group;
 #[cfg(test)]

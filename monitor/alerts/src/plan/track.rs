@@ -1,6 +1,6 @@
 //! When an alert starts and ends: the grace period, the hold against flapping, and the limits.
 
-use super::group::{Finding, NODE_DOWN};
+use super::group::{Finding, NODE_DOWN, unhealthy};
 use super::has_passed;
 use crate::settings::Settings;
 use crate::state::{Alert, Severity, State, Subject};
@@ -14,6 +14,8 @@ const QUIET_RESERVE: usize = 50;
 const FEW: usize = 5;
 /// Alerts about nodes may exceed [`MAX_ACTIVE`] by this many.
 const NODE_RESERVE: usize = 30;
+/// Firing alerts about the different failures of one problem. A further one ends the oldest.
+pub(super) const MAX_FAILURES: usize = 5;
 /// Alerts that have ended and wait for a receiver.
 pub(super) const MAX_ENDED: usize = 150;
 /// Seconds for which a firing alert waits for an object that is still starting, which may fail again.
@@ -54,11 +56,17 @@ pub(crate) fn observe(state: &mut State, observation: Observation, settings: &Se
         }
         findings.push(overflow);
     }
+    let news: Vec<bool> = findings.iter().map(|finding| is_news(state, finding)).collect();
     state.alerts.retain_mut(|alert| {
         if alert.ended.is_some() {
             return true;
         }
-        if let Some(finding) = findings.iter().find(|finding| is_about(alert, finding)) {
+        let found = findings.iter().zip(&news).find(|(finding, _)| is_about(alert, finding));
+        // The end of a sent alert tells that the object has recovered, so it waits for that.
+        let is_sent = !alert.due.is_empty() || !alert.notified.is_empty();
+        if let Some((finding, is_news)) = found
+            && if alert.has_fired { is_sent || is_current(alert, finding) } else { *is_news }
+        {
             confirm(alert, finding, settings, now);
             return true;
         }
@@ -74,6 +82,27 @@ pub(crate) fn observe(state: &mut State, observation: Observation, settings: &Se
         alert.ended = Some(absent.max(alert.since));
         alert.has_fired
     });
+    for finding in &findings {
+        let firing = state.alerts.iter_mut().rev().filter(|alert| alert.has_fired && is_about(alert, finding));
+        firing.skip(MAX_FAILURES).for_each(|alert| alert.ended = Some(now.max(alert.since)));
+    }
+}
+
+/// Whether the finding has a failure that no firing alert stands for.
+fn is_news(state: &State, finding: &Finding) -> bool {
+    let firing = || state.alerts.iter().filter(|alert| alert.has_fired && is_about(alert, finding));
+    // Other alerts take their severity from problems that have alerts of their own, such as those of an App's objects.
+    let can_escalate = finding.name == unhealthy(&finding.object) && finding.object.kind != diagnose::APP;
+    let stands_for = |alert: &Alert, cause: &String| {
+        alert.causes.is_empty()
+            || (alert.causes.contains(cause) && (!can_escalate || alert.severity >= finding.severity))
+    };
+    firing().next().is_none() || finding.causes.iter().any(|cause| !firing().any(|alert| stands_for(alert, cause)))
+}
+
+/// Whether the object still fails in one of the ways for which the alert has fired.
+fn is_current(alert: &Alert, finding: &Finding) -> bool {
+    alert.causes.is_empty() || alert.causes.iter().any(|cause| finding.causes.contains(cause))
 }
 
 fn is_about(alert: &Alert, finding: &Finding) -> bool {
@@ -92,7 +121,8 @@ fn hides(finding: &Finding, alert: &Alert) -> bool {
 
 /// Makes sure that the finding has an alert. Returns false if there is no room.
 fn admit(state: &mut State, finding: &Finding, now: i64) -> bool {
-    if state.alerts.iter().any(|alert| is_about(alert, finding)) {
+    // One pending alert serves all new failures. Otherwise none would fire while each is soon replaced by the next.
+    if !is_news(state, finding) || state.alerts.iter().any(|alert| !alert.has_fired && is_about(alert, finding)) {
         return true;
     }
     let active = || state.alerts.iter().filter(|alert| alert.ended.is_none());
@@ -116,11 +146,19 @@ fn start(state: &mut State, finding: &Finding, now: i64) {
 
 fn confirm(alert: &mut Alert, finding: &Finding, settings: &Settings, now: i64) {
     alert.absent_since = None;
-    let mut is_outdated = alert.summary.is_empty() || has_passed(alert.described, REFRESH, now);
+    let is_old = has_passed(alert.described, REFRESH, now) && is_current(alert, finding);
+    let mut is_outdated = alert.summary.is_empty() || is_old;
     if !alert.has_fired {
         alert.cluster.clone_from(&settings.cluster_name);
         alert.since = alert.since.min(now);
-        is_outdated |= std::mem::replace(&mut alert.severity, finding.severity) != finding.severity;
+        // A crash loop that fires in one of its better moments would soon fire again as critical.
+        if finding.severity == Severity::Critical {
+            alert.critical_at = Some(now);
+        }
+        let is_critical = alert.critical_at.is_some_and(|time| !has_passed(time, hold(settings), now));
+        let severity = if is_critical { Severity::Critical } else { finding.severity };
+        is_outdated |= alert.severity != severity || alert.causes != finding.causes;
+        (alert.severity, alert.causes) = (severity, finding.causes.clone());
         if has_passed(alert.since, settings.grace, now) {
             (alert.has_fired, is_outdated) = (true, true);
         }
@@ -137,6 +175,7 @@ fn overflow(count: usize) -> Finding {
     Finding {
         name: "TooManyAlerts".to_owned(),
         object: Subject::cluster(),
+        causes: Vec::new(),
         severity: Severity::Critical,
         description: format!("{summary}\ntry: cox why"),
         summary,

@@ -146,6 +146,45 @@ fn each_object_at_fault_is_one_alert() {
 }
 
 #[test]
+fn a_workload_fails_differently_at_another_stage_or_with_another_template() {
+    let causes = |pods: &[Pod], template: &str| {
+        let mut objects = app("web", pods);
+        for pod in objects.iter_mut().filter(|object| object["kind"] == "Pod") {
+            pod["metadata"]["labels"]["pod-template-hash"] = template.into();
+        }
+        find(objects).remove(0).causes.join(",")
+    };
+    assert_eq!(causes(&[Pod::Crashing, Pod::OutOfMemory], "1"), "Container/1");
+    assert_eq!(causes(&[Pod::Crashing], "2"), "Container/2");
+    assert_eq!(causes(&[Pod::Unschedulable(600), Pod::Crashing], "1"), "Container/1,Scheduling/1");
+    assert_eq!(causes(&[Pod::Crashing], &"a,".repeat(100)).len(), 16);
+    let short = node("up", &[("Ready", "True"), ("DiskPressure", "True"), ("MemoryPressure", "True")]);
+    assert_eq!(find(vec![short])[0].causes, ["DiskPressure", "MemoryPressure"]);
+}
+
+#[test]
+fn an_app_fails_differently_with_another_commit_spec_or_step() {
+    let causes = |reason: &str, [revision, spec, step, fault]: [&str; 4]| {
+        let run = json!({"revision": revision, "specHash": spec, "failure": {"step": step, "fault": fault}});
+        let ready = json!({"type": "Ready", "status": "False", "reason": reason});
+        let app = object("App", "shop", None, json!({"status": {"conditions": [ready], "runs": [run]}}));
+        let mut world = World::default();
+        world.apply(Change::Upsert(Arc::new(Object::new(diagnose::APP, app))));
+        world.remove_app_output();
+        find_in(world, Vec::new()).remove(0).causes.join(",")
+    };
+    for (reason, run, expected) in [
+        ("BuildFailed", ["1.0", "0123456789", "build", "Revision"], "1.0/build/012345"),
+        ("RolledBack", ["1.1", "abcdef0123", "rollout", "Revision"], "1.1/rollout/abcdef"),
+        ("BuildFailed", ["1.0", "0123456789", "build", "Environment"], "1.0/retried/012345"),
+        ("FetchFailed", ["1.0", "0123456789", "fetch", "Environment"], "1.0/retried/012345"),
+        ("PollFailed", ["1.0", "0123456789", "build", "Revision"], "AppSourceFailed"),
+    ] {
+        assert_eq!(causes(reason, run), expected);
+    }
+}
+
+#[test]
 fn a_dead_node_with_fifty_apps_is_one_alert() {
     let apps = (0..50).flat_map(|number| app(&format!("app{number:02}"), &[Pod::OnDeadNode]));
     let found = find(apps.chain([node("dead", &[("Ready", "Unknown")])]).collect());

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::plan::deliver::{self, Failure, Message, Schedule};
 use crate::plan::group::{Finding, NODE_DOWN};
-use crate::plan::track::{self, MAX_ACTIVE, MAX_ENDED, MAX_IN_NAMESPACE, Observation};
+use crate::plan::track::{self, MAX_ACTIVE, MAX_ENDED, MAX_FAILURES, MAX_IN_NAMESPACE, Observation};
 use crate::receiver::{Kind, Receiver, Receivers};
 use crate::settings::{Settings, Silence, Target};
 use crate::state::{Alert, Severity, State, Subject};
@@ -49,6 +49,19 @@ impl Run {
     fn problems(&mut self, names: &[&str]) -> &mut Self {
         self.observation.findings = names.iter().map(|name| finding(name)).collect();
         self
+    }
+
+    /// The Deployment `web` fails in these ways.
+    fn fails(&mut self, causes: &[&str], severity: Severity) -> &mut Self {
+        let causes: Vec<String> = causes.iter().map(|cause| (*cause).to_owned()).collect();
+        self.observation.findings = vec![Finding { summary: causes.join(","), causes, severity, ..finding("web") }];
+        self
+    }
+
+    /// The log, with each alert's summary in place of its object.
+    fn failures(&self) -> Vec<String> {
+        let lines = self.log.iter().zip(&self.delivered);
+        lines.map(|(line, alert)| line.replace("webhook ", "").replace("web", &alert.summary)).collect()
     }
 
     fn until(&mut self, end: i64) -> &mut Self {
@@ -206,6 +219,66 @@ fn a_silence_holds_back_a_start_but_not_the_end_of_what_was_sent() {
         run.problems(&["web"]).until(silence.start).silence(silence.end);
         assert_eq!(run.until(1000).problems(&[]).until(3000).log, expected, "{silence:?}");
     }
+}
+
+#[test]
+fn each_different_failure_is_sent_once_and_ends_when_the_object_recovers() {
+    use Severity::{Critical, Warning};
+    type Row = (&'static [(i64, &'static [&'static str], Severity)], &'static [&'static str]);
+    let table: [Row; 7] = [
+        (&[(400, &["a"], Warning), (2000, &["b"], Warning)], &["300 +a", "700 +b", "2060 -a", "2061 -b"]),
+        // The second is too short.
+        (&[(400, &["a"], Warning), (600, &["b"], Warning), (2000, &["a"], Warning)], &["300 +a", "2060 -a"]),
+        // They take turns.
+        (
+            &[(400, &["a"], Warning), (800, &["b"], Warning), (1400, &["a"], Warning), (2000, &["b"], Warning)],
+            &["300 +a", "700 +b", "2060 -a", "2061 -b"],
+        ),
+        // None lasts for the grace period, but the problem does.
+        (&[(200, &["a"], Warning), (400, &["b"], Warning)], &["300 +b", "460 -b"]),
+        (&[(400, &["a", "b"], Warning), (2000, &["b"], Warning)], &["300 +a,b", "2060 -b"]),
+        // The last replica fails too.
+        (
+            &[(400, &["a"], Warning), (800, &["a"], Critical), (1400, &["a"], Warning), (2000, &["a"], Critical)],
+            &["300 +a", "700 +a", "2060 -a", "2061 -a"],
+        ),
+        // A crash loop runs at the moment when its alert fires.
+        (&[(290, &["a"], Critical), (310, &["a"], Warning), (2000, &["a"], Critical)], &["300 +a", "2060 -a"]),
+    ];
+    for (phases, expected) in table {
+        let mut run = Run::new(&[Kind::Webhook]);
+        for (end, causes, severity) in phases {
+            run.fails(causes, *severity).until(*end);
+        }
+        assert_eq!(run.problems(&[]).until(3000).failures(), expected, "{phases:?}");
+    }
+}
+
+#[test]
+fn the_silence_of_an_alert_covers_only_the_same_failure() {
+    for (cause, severity, gap, expected) in [
+        ("a", Severity::Warning, 200, &["3000 +a"][..]),
+        ("b", Severity::Warning, 200, &["900 +b"]),
+        // The first failure is over when its silence ends, so it is never sent.
+        ("b", Severity::Warning, 0, &["700 +b"]),
+        ("a", Severity::Critical, 200, &["900 +a"]),
+    ] {
+        let mut run = Run::new(&[Kind::Webhook]);
+        let target = Target::Fingerprint(run.fails(&["a"], Severity::Warning).until(100).state.alerts[0].fingerprint());
+        run.settings.silences.insert("a".to_owned(), Silence { target, until: 3000, comment: String::new() });
+        run.until(400).problems(&[]).until(400 + gap).fails(&[cause], severity).until(4000);
+        assert_eq!(run.failures(), expected, "{cause} {severity:?} {gap}");
+    }
+}
+
+#[test]
+fn a_series_of_failures_leaves_few_alerts() {
+    let mut run = Run::new(&[Kind::Webhook]);
+    for number in 1..=20 {
+        run.fails(&[&number.to_string()], Severity::Warning).until(400 * number);
+    }
+    let left: Vec<&str> = run.state.alerts.iter().map(|alert| alert.summary.as_str()).collect();
+    assert_eq!((left.len(), left[0], run.log.len()), (MAX_FAILURES, "16", 35));
 }
 
 #[test]
