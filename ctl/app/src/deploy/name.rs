@@ -137,6 +137,7 @@ mod tests {
             name: name.into(),
             image: image.into(),
             record: record.map(str::to_owned),
+            unmigrated_mounts: None,
         };
         let workloads = services.split(' ').filter_map(|it| it.split_once('=')).map(workload).collect();
         Some(Live { workloads, ..Live::default() })

@@ -17,7 +17,9 @@ use crate::storage::{Planner, claim_source};
 
 /// How far above the checkout its location is random. Higher up, a path is one of the host.
 const MAX_PARENTS: usize = 2;
-pub(crate) const TIME_ZONE_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
+/// Files that only keep an empty directory in Git, in lower case.
+const PLACEHOLDERS: [&str; 6] = [".gitkeep", ".keep", ".gitignore", ".empty", "readme", "readme.md"];
+const TIME_ZONE_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 /// A mount from these wants the host's own files, which a claim cannot replace.
 const SYSTEM_DIRECTORIES: &str = "/bin /boot /dev /etc /lib /proc /run /sys /usr /var/lib/docker /var/log /var/run";
 /// The directory of a ConfigMap's volume that is mounted. The volume's root has links and `..data`.
@@ -54,13 +56,13 @@ impl Source {
         std::iter::once(top).chain(parts).collect::<Vec<_>>().join("/")
     }
 
-    /// The claim of its own that version 0.3 gives a data directory.
-    pub fn old_claim(&self, options: &Options<'_>) -> String {
+    /// The claim of its own that version 0.3 gave a data directory.
+    fn old_claim(&self, options: &Options<'_>) -> String {
         claim_name(&format!("{}-dir", options.name), &self.path)
     }
 
     /// Fails for a path of the host that only the host can have.
-    pub fn refuse_system_path(&self) -> Result<(), String> {
+    fn refuse_system_path(&self) -> Result<(), String> {
         let path = self.path.as_str();
         if file_name(path) == "docker.sock" {
             return Err("Pods cannot use docker.sock; remove the mount, or the service if it needs Docker. The \
@@ -75,7 +77,7 @@ impl Source {
 }
 
 /// The problem with a path of the host.
-pub(crate) fn unavailable(path: &str) -> String {
+fn unavailable(path: &str) -> String {
     format!(
         "{path} is a path of the host, which Pods do not get; remove the mount, or use a path in the project or a \
          named volume"
@@ -83,7 +85,7 @@ pub(crate) fn unavailable(path: &str) -> String {
 }
 
 /// The name of the claim for an App's bind mounts.
-pub(crate) fn claim(options: &Options<'_>) -> String {
+fn claim(options: &Options<'_>) -> String {
     format!("{}{BIND_MOUNTS_SUFFIX}", options.name)
 }
 
@@ -122,7 +124,7 @@ impl Layout {
 
 /// The files that a mount has in the working directory.
 #[derive(Default)]
-pub(crate) struct Listing {
+struct Listing {
     /// The source, or its parent if it is a file. The other paths are relative to it.
     directory: String,
     /// The source's name, if it is a file.
@@ -134,7 +136,7 @@ pub(crate) struct Listing {
 
 impl Listing {
     /// For a source that is a file which Git ignores.
-    pub fn of_ignored_file(path: &str) -> Self {
+    fn of_ignored_file(path: &str) -> Self {
         let (directory, name) = path.rsplit_once('/').unwrap_or((".", path));
         let (directory, name) = (directory.to_owned(), name.to_owned());
         Self { directory, file: Some(name.clone()), exists: true, committed: Vec::new(), ignored: vec![name] }
@@ -166,7 +168,7 @@ impl Planner<'_> {
             check_missing(&source.path, mount)?;
         }
         if let Some((claim, path, inner)) = outer.filter(|_| listing.file.is_none()) {
-            if !listing.committed.iter().all(|file| crate::binds_v0_3::is_placeholder(file)) {
+            if !listing.committed.iter().all(|file| PLACEHOLDERS.contains(&&*file_name(file).to_ascii_lowercase())) {
                 let message = format!("{} stays in the claim {claim}, so its files are not mounted", source.path);
                 self.findings.warn(self.name, message);
             }
@@ -219,7 +221,7 @@ impl Planner<'_> {
     }
 
     fn advice_for_code(&self) -> &'static str {
-        if self.context.is_some() { "remove the mount if the image has this code, or else " } else { "" }
+        if self.is_built { "remove the mount if the image has this code, or else " } else { "" }
     }
 
     fn check_host_path(
@@ -285,7 +287,7 @@ impl Planner<'_> {
         volume
     }
 
-    pub(crate) fn mount_read_only(&mut self, listing: &Listing, target: &str) -> Result<(), String> {
+    fn mount_read_only(&mut self, listing: &Listing, target: &str) -> Result<(), String> {
         let paths = [&listing.committed[..], &listing.ignored[..]].concat();
         self.refuse_missing_mount_point(target, &paths)?;
         if paths.is_empty() {
@@ -368,11 +370,11 @@ fn check_missing(path: &str, mount: &Mount) -> Result<(), String> {
     Ok(())
 }
 
-pub(crate) fn file_name(path: &str) -> &str {
+fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-pub(crate) fn looks_like_file(path: &str) -> bool {
+fn looks_like_file(path: &str) -> bool {
     match file_name(path).rsplit_once('.') {
         Some(("", name)) => name == "env",
         Some((_, extension)) => extension != "d" && extension.chars().all(|c| c.is_ascii_alphanumeric()),

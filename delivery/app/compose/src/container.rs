@@ -90,7 +90,7 @@ pub(crate) fn container(
     set(&mut container, "workingDir", service.working_dir.clone());
     set(&mut container, "tty", service.tty);
     set(&mut container, "stdin", service.stdin_open);
-    set(&mut container, "securityContext", security(options, name, service, image, findings));
+    set(&mut container, "securityContext", security(name, service, image, findings));
     set(&mut container, "resources", resources(service));
     if let Some(check) = healthcheck(service, image) {
         let own = service.healthcheck.as_ref().map(|own| own.test.as_slice()).unwrap_or_default();
@@ -159,16 +159,6 @@ pub(crate) fn id(text: &str) -> Option<u32> {
     if text == "root" { Some(0) } else { text.parse().ok() }
 }
 
-/// Whether `user` only names the account that an official image's entrypoint changes to by itself.
-fn is_default_user(service: &Service) -> bool {
-    const SERVERS: [(&str, &str); 4] =
-        [("postgres", "postgres"), ("mysql", "mysql"), ("mariadb", "mysql"), ("redis", "redis")];
-    let image = service.image.as_deref().and_then(|image| image.split([':', '@']).next()).unwrap_or_default();
-    let user = service.user.as_deref().and_then(|user| user.split(':').next()).unwrap_or_default();
-    let starts_server = service.command.iter().flatten().next().is_none_or(|it| it.starts_with('-') || it == image);
-    SERVERS.contains(&(image, user)) && starts_server && service.entrypoint.is_none() && service.build.is_none()
-}
-
 /// The user that the Pod must name. The kubelet would use the image's without its group.
 pub(crate) fn user<'a>(service: &'a Service, image: &'a Image) -> Option<&'a str> {
     let own = service.user.as_deref().filter(|user| !user.is_empty());
@@ -180,20 +170,15 @@ pub(crate) fn is_numeric(user: &str) -> bool {
     user.split(':').all(|part| part.is_empty() || id(part).is_some())
 }
 
-fn security(options: &Options<'_>, name: &str, service: &Service, image: &Image, findings: &mut Findings) -> Value {
+fn security(name: &str, service: &Service, image: &Image, findings: &mut Findings) -> Value {
     let mut context = json!({});
-    let given = match options.has_old_defaults() {
-        true => service.user.as_deref().filter(|_| !is_default_user(service)),
-        false => user(service, image).filter(|user| is_numeric(user)),
-    };
-    if !options.has_old_defaults() && !service.privileged {
+    if !service.privileged {
         context["seccompProfile"] = json!({"type": "RuntimeDefault"});
     }
-    let parts = given.into_iter().flat_map(|user| user.split(':'));
-    for (part, field) in parts.zip(["runAsUser", "runAsGroup"]).filter(|(part, _)| !part.is_empty()) {
-        match id(part) {
-            Some(id) => context[field] = id.into(),
-            None => findings.refuse(name, format!("`user` must be numeric; `id {part}` in the image prints the IDs")),
+    let parts = user(service, image).filter(|user| is_numeric(user)).into_iter().flat_map(|user| user.split(':'));
+    for (part, field) in parts.zip(["runAsUser", "runAsGroup"]) {
+        if let Some(id) = id(part) {
+            context[field] = id.into();
         }
     }
     set(&mut context, "privileged", service.privileged);

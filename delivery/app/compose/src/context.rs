@@ -68,16 +68,9 @@ pub struct Options<'a> {
 }
 
 impl Options<'_> {
-    /// Whether the App keeps the objects that version 0.3 gives it.
-    pub fn has_old_defaults(&self) -> bool {
-        false
-    }
-
     /// Whether the App has this claim from an earlier release.
     pub(crate) fn has_claim(&self, name: &str) -> bool {
-        let is_named = |claim: &String| claim == name;
-        self.claims.iter().any(is_named)
-            || !self.has_old_defaults() && self.surroundings.own_claims.iter().any(is_named)
+        self.claims.iter().chain(&self.surroundings.own_claims).any(|claim| claim == name)
     }
 
     pub(crate) fn variable(&self, name: &str) -> Option<Vec<u8>> {

@@ -6,7 +6,7 @@ use app::ONE_OFF_LABEL;
 use semantics::compose::POD_ANNOTATION;
 use serde_json::{Value, json};
 
-use crate::binds::{self, Layout};
+use crate::binds::Layout;
 use crate::builds::Build;
 use crate::container::{container, healthcheck, id, seconds};
 use crate::context::{Findings, Options};
@@ -18,7 +18,7 @@ use crate::placement::{self, Needs, Placement};
 use crate::ports::{self, Exposed};
 use crate::record::Record;
 use crate::storage::{Planner, Shared, Storage};
-use crate::{network, node_limits, pod_options, policies, support};
+use crate::{migration, network, node_limits, pod_options, policies, support};
 
 /// On the Pods of a service that always pulls: the image that its tag named, so that a new one replaces them.
 const IMAGE_ID_ANNOTATION: &str = "delivery.coxswain.io/image-id";
@@ -52,9 +52,9 @@ struct Conversion<'a> {
 /// Converts a project. `built` has the image of each of `builds`. With default images in their place, the findings
 /// already have the refusals that do not depend on an image.
 pub fn convert(project: &Project, options: &Options<'_>, builds: &[Build], built: &[Image]) -> Converted {
-    let (mut findings, is_old) = (Findings::default(), options.has_old_defaults());
+    let mut findings = Findings::default();
     support::check(project, &mut findings);
-    network::check_networks(project, options, &mut findings);
+    network::check_networks(project, &mut findings);
     for name in options.spec.replicas.keys().filter(|name| !project.services.contains_key(*name)) {
         let all = project.services.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         findings.refuse("replicas", format!("there is no service {name}; the services are {all}"));
@@ -66,38 +66,29 @@ pub fn convert(project: &Project, options: &Options<'_>, builds: &[Build], built
         }
         let own = builds.iter().zip(built).find(|(build, _)| build.services.contains(name));
         let reference = service.image.as_deref().unwrap_or_default();
-        let read = options.pulled.get(reference).filter(|_| !is_old);
-        let image = own.map(|(_, image)| image).or(read).cloned();
+        let image = own.map(|(_, image)| image).or(options.pulled.get(reference)).cloned();
         images.insert(name.as_str(), image.unwrap_or_else(|| Image::by_name(reference)));
     }
     let mut objects = network::names(project, options, &mut findings);
     let mut exposed = ports::expose(project, options, &images, &mut findings);
     objects.append(&mut exposed.objects);
-    if !is_old {
-        objects.extend(policies::objects(project, options, &objects));
-    }
+    objects.extend(policies::objects(project, options, &objects));
     let shared = Shared { layout: Layout::of(project, options), ..Shared::default() };
     let (storage, placements) = (BTreeMap::new(), BTreeMap::new());
     let mut conversion =
         Conversion { project, options, builds, images, storage, placements, exposed, shared, findings };
     conversion.plan_storage();
-    if !is_old {
-        conversion.plan_placement();
-    }
+    conversion.plan_placement();
     let workloads = conversion.workloads();
     // A Service for a Job would be left without Pods, which counts as a problem.
     let jobs: Vec<&Value> =
         workloads.iter().filter(|it| it["kind"] == "Job").map(|it| &it["metadata"]["labels"]).collect();
     objects.retain(|object| object["spec"]["clusterIP"] != "None" || !jobs.contains(&&object["spec"]["selector"]));
-    if !is_old {
-        publish_unhealthy(&mut objects, &workloads);
-    }
+    publish_unhealthy(&mut objects, &workloads);
     objects.extend(workloads);
     let Conversion { shared, mut findings, .. } = conversion;
     objects.extend(shared.claims.keys().map(|name| claim(name)));
-    if is_old {
-        check_old_defaults(options, &shared, &mut findings);
-    }
+    migration::check(project, options, builds, &objects, &mut findings);
     let mut seen = BTreeSet::new();
     for object in &objects {
         let title = [&object["kind"], &object["metadata"]["name"]].map(|it| it.as_str().unwrap_or_default()).join(" ");
@@ -119,24 +110,6 @@ fn publish_unhealthy(objects: &mut [Value], workloads: &[Value]) {
     }
 }
 
-/// Reports what an App misses by its defaults, and keeps it from leaving a claim behind by accident.
-fn check_old_defaults(options: &Options<'_>, shared: &Shared, findings: &mut Findings) {
-    let (subject, hint) = ("the project", "");
-    let unused: Vec<&str> =
-        options.claims.iter().filter(|it| !shared.claims.contains_key(*it)).map(String::as_str).collect();
-    let has_new_claim = shared.claims.keys().any(|claim| !options.has_claim(claim));
-    let bind_mounts = binds::claim(options);
-    if unused.contains(&bind_mounts.as_str()) && Record::all(options.surroundings).any(|it| !it.directories.is_empty())
-    {
-        findings.refuse(subject, format!("its defaults would not mount the data in the claim {bind_mounts}; {hint}"));
-    } else if options.public_text.is_some() && has_new_claim && !unused.is_empty() {
-        let problem = format!("settings that Git ignores are read now, and {} would not be mounted", unused.join(", "));
-        findings.refuse(subject, format!("{problem}; restore the paths and names of its volumes there"));
-    }
-    let differences = "other namespaces can reach all its ports, and published ports hide the client's address";
-    findings.warn(subject, format!("with its defaults, {differences}; {hint}"));
-}
-
 impl Conversion<'_> {
     fn replicas(&self, name: &str, service: &Service) -> Option<u32> {
         self.options.spec.replicas.get(name).copied().or(service.deploy.replicas).or(service.scale)
@@ -146,7 +119,7 @@ impl Conversion<'_> {
         let (project, builds) = (self.project, self.builds);
         for (name, service) in &project.services {
             let image = self.images.get(name.as_str()).cloned().unwrap_or_default();
-            let build = builds.iter().find(|build| build.services.contains(name));
+            let is_built = builds.iter().any(|build| build.services.contains(name));
             let replicas = self.replicas(name, service).unwrap_or(1);
             let planner = Planner {
                 project,
@@ -154,12 +127,11 @@ impl Conversion<'_> {
                 name,
                 service,
                 image: &image,
-                context: build.map(|build| build.context.as_str()),
+                is_built,
                 replicas,
                 shared: &mut self.shared,
                 findings: &mut self.findings,
                 storage: Storage::default(),
-                source_mounts: Vec::new(),
             };
             let storage = planner.plan();
             self.storage.insert(name.clone(), storage);
@@ -210,8 +182,8 @@ impl Conversion<'_> {
         self.check_dependencies(name, service);
         let image = self.images.get(name).cloned().unwrap_or_default();
         let storage = self.storage.remove(name).unwrap_or_default();
-        let (is_old, has_claim) = (options.has_old_defaults(), !storage.claims().is_empty());
-        let pod_options = (!is_old).then(|| pod_options::of(name, service, &image, &storage, &mut self.findings));
+        let has_claim = !storage.claims().is_empty();
+        let pod_options = pod_options::of(name, service, &image, &storage, &mut self.findings);
         let Storage { volumes, mounts, filled, mut objects, directories, filled_claims, .. } = storage;
         let (mut container, environment) = container(options, name, service, &image, &mut self.findings);
         objects.extend(environment);
@@ -221,16 +193,9 @@ impl Conversion<'_> {
         let replicas = self.replicas(name, service);
         let mut pod = self.pod(name, service);
         let is_single = replicas.is_none_or(|count| count <= 1);
-        network::configure(&mut pod, options, name, service, is_single, &mut self.findings);
-        if !is_old {
-            network::configure_dns(&mut pod, self.project, name, service, &mut self.findings);
-            node_limits::check(name, service, options.nodes, &mut self.findings);
-        } else {
-            pod_options::warn_of_unused(name, service, &mut self.findings);
-            if has_claim && !is_single {
-                self.findings.warn(name, "its replicas share all its volumes, even anonymous ones");
-            }
-        }
+        network::configure(&mut pod, name, service, is_single, &mut self.findings);
+        network::configure_dns(&mut pod, self.project, name, service, &mut self.findings);
+        node_limits::check(name, service, options.nodes, &mut self.findings);
         // Two versions must not use the same files or the same ports of a node.
         let is_exclusive = has_claim || pod["hostNetwork"] == true || container["ports"].is_array();
         let mut grace = seconds(service.stop_grace_period.as_deref()).unwrap_or(GRACE_SECONDS);
@@ -252,16 +217,14 @@ impl Conversion<'_> {
         if !dependencies.is_empty() && !is_one_off {
             template["metadata"]["annotations"][app::DEPENDENCIES_ANNOTATION] = digest(dependencies).into();
         }
-        if let Some(pod_options) = pod_options {
-            template["metadata"]["annotations"][POD_ANNOTATION] = json!(pod_options).to_string().into();
-            if PullPolicy::of(service) == PullPolicy::Always && !image.id.is_empty() {
-                template["metadata"]["annotations"][IMAGE_ID_ANNOTATION] = image.id.as_str().into();
-            }
-            // A Job runs again only if its template changes, and the rollout adds no hash of its configuration.
-            if is_one_off && !objects.is_empty() {
-                let configuration = digest(&json!(objects).to_string());
-                template["metadata"]["annotations"][app::DEPENDENCIES_ANNOTATION] = configuration.into();
-            }
+        template["metadata"]["annotations"][POD_ANNOTATION] = json!(pod_options).to_string().into();
+        if PullPolicy::of(service) == PullPolicy::Always && !image.id.is_empty() {
+            template["metadata"]["annotations"][IMAGE_ID_ANNOTATION] = image.id.as_str().into();
+        }
+        // A Job runs again only if its template changes, and the rollout adds no hash of its configuration.
+        if is_one_off && !objects.is_empty() {
+            let configuration = digest(&json!(objects).to_string());
+            template["metadata"]["annotations"][app::DEPENDENCIES_ANNOTATION] = configuration.into();
         }
         if let Some(placement) = self.placements.get(&label(name)) {
             placement.apply(options.name, &mut template);
@@ -277,17 +240,11 @@ impl Conversion<'_> {
             object("apps/v1", "Deployment", &label(name), spec)
         };
         workload["metadata"]["labels"] = labels;
-        if !is_old {
-            let (project, image) = (options.project.map(str::to_owned), options.pulled.get(&image.reference).cloned());
-            let record = json!(Record { project, image, directories, filled_claims });
-            workload["metadata"]["annotations"][app::COMPOSE_ANNOTATION] = record.to_string().into();
-            if self.needs_only_start(name, service) {
-                workload["metadata"]["annotations"][app::AWAIT_START_ANNOTATION] = "true".into();
-            }
-        } else if let Some(project) = options.project {
-            // Another project in a folder of the same name may have the same services and images.
-            let record = json!(Record { project: Some(project.to_owned()), ..Record::default() });
-            workload["metadata"]["annotations"][app::COMPOSE_ANNOTATION] = record.to_string().into();
+        let (project, image) = (options.project.map(str::to_owned), options.pulled.get(&image.reference).cloned());
+        let record = json!(Record { project, image, directories, filled_claims });
+        workload["metadata"]["annotations"][app::COMPOSE_ANNOTATION] = record.to_string().into();
+        if self.needs_only_start(name, service) {
+            workload["metadata"]["annotations"][app::AWAIT_START_ANNOTATION] = "true".into();
         }
         if !(is_one_off && replicas == Some(0)) {
             objects.push(workload);
@@ -313,7 +270,7 @@ impl Conversion<'_> {
         let sysctls = service.sysctls.iter().map(|(name, value)| json!({"name": name, "value": value.to_string()}));
         set(&mut security, "sysctls", sysctls.collect::<Vec<_>>());
         set(&mut pod, "securityContext", security);
-        if let Some(pull) = spec.pull.as_ref().filter(|_| !self.options.has_old_defaults()) {
+        if let Some(pull) = &spec.pull {
             pod["imagePullSecrets"] = json!([{"name": pull.secret_ref.name}]);
         }
         if service.labels.keys().any(|key| key != ONE_OFF_LABEL) {
@@ -344,7 +301,7 @@ impl Conversion<'_> {
         let policy = service.restart.as_deref().or(service.deploy.restart_policy.condition.as_deref());
         let may_end = policy.is_some_and(|policy| policy.starts_with("on-failure"));
         match service.labels.get(ONE_OFF_LABEL).map(String::as_str) {
-            None if !has_policy && service.does_nothing() && !self.options.has_old_defaults() => true,
+            None if !has_policy && service.does_nothing() => true,
             // Docker would not restart it, but most such services are workers that never end.
             None if !has_policy && has_command && !serves => {
                 let advice = "if it is meant to end, set `restart: \"no\"`, or else `restart: always`";
@@ -352,7 +309,7 @@ impl Conversion<'_> {
                 false
             }
             // Migrations and workers both look like this. A wrong guess repeats the one, or never releases the other.
-            None if may_end && !serves && !self.options.has_old_defaults() => {
+            None if may_end && !serves => {
                 let advice = format!(
                     "if it is meant to end, give it the label `{ONE_OFF_LABEL}: \"true\"`, or else `restart: always`"
                 );
@@ -361,7 +318,7 @@ impl Conversion<'_> {
                 false
             }
             // A step that prepares files looks like this, and so does a database.
-            None if never_restarts && has_command && only_has_dependents && !self.options.has_old_defaults() => {
+            None if never_restarts && has_command && only_has_dependents => {
                 let advice = format!("give it the label `{ONE_OFF_LABEL}`: \"true\" if it ends, or else \"false\"");
                 self.findings.refuse(name, format!("it is never restarted, so it may end or keep running; {advice}"));
                 false

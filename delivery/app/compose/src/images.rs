@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::builds::Build;
 use crate::model::{Healthcheck, Project, Service};
 
-/// The paths that version 0.3 gives a claim, by the last part of a pulled image's name. Those claims stay mounted.
+/// The paths that version 0.3 gave a claim, by the last part of a pulled image's name. Those claims stay mounted.
 const KNOWN_VOLUMES: [(&str, &str); 17] = [
     ("cassandra", "/var/lib/cassandra"),
     ("clickhouse-server", "/var/lib/clickhouse"),
@@ -40,14 +40,13 @@ pub struct Image {
     /// The exposed TCP ports, the main one first.
     pub ports: Vec<u16>,
     pub volumes: Vec<String>,
-    pub working_dir: Option<String>,
     pub healthcheck: Option<Healthcheck>,
     /// Whether it is known to have `sh`, `ls` and `cp`, which fill a new volume with its files.
     pub can_copy: bool,
 }
 
 impl Image {
-    /// What version 0.3 assumes of a pulled image. It also stands in for one that a dry run cannot read.
+    /// What a pulled image's name suggests. It stands in for one that a dry run cannot read.
     pub(crate) fn by_name(reference: &str) -> Self {
         let last = reference.split('@').next().and_then(|it| it.rsplit('/').next()).unwrap_or_default();
         let (name, tag) = last.split_once(':').unwrap_or((last, ""));

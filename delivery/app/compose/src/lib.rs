@@ -1,17 +1,14 @@
 //! Converts a Compose project, as `docker compose config` prints it, to Kubernetes objects. No IO.
 //! docs/reference/compose.md has the rules.
-//!
-//! An App with older defaults than `v0.4` gets the same objects as from version 0.3, so that an upgrade replaces none
-//! of its Pods. `testdata/` has a sample.
 
 mod binds;
-mod binds_v0_3;
 mod builds;
 mod container;
 mod context;
 mod convert;
 mod files;
 mod images;
+mod migration;
 mod model;
 mod names;
 mod network;

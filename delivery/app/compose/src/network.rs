@@ -38,11 +38,10 @@ struct Entry<'a> {
 
 /// A headless Service for each name of each service. Its name resolves to the Pods, so every port works.
 pub(crate) fn names(project: &Project, options: &Options<'_>, findings: &mut Findings) -> Vec<Value> {
-    let is_old = options.has_old_defaults();
     // The names that Compose gives containers are seldom used, so they get a Service only then.
     let containers = project.services.keys().map(|name| (format!("{}-{name}-1", options.name), name.as_str()));
     let containers: Vec<(String, &str)> =
-        containers.filter(|(name, _)| !is_old && project.services.values().any(|it| connects_to(it, name))).collect();
+        containers.filter(|(name, _)| project.services.values().any(|it| connects_to(it, name))).collect();
     let own = project.services.keys().map(|name| (name.as_str(), name.as_str()));
     let others = project.services.iter().flat_map(|(name, service)| aliases(name, service));
     let all = own.chain(others).chain(containers.iter().map(|(name, service)| (name.as_str(), *service)));
@@ -58,7 +57,7 @@ pub(crate) fn names(project: &Project, options: &Options<'_>, findings: &mut Fin
         if name == spelling {
             continue;
         }
-        if !is_old && service_name(&spelling) == name {
+        if service_name(&spelling) == name {
             entry.spellings.insert(spelling);
             continue;
         }
@@ -76,7 +75,7 @@ pub(crate) fn names(project: &Project, options: &Options<'_>, findings: &mut Fin
         let spec = json!({"clusterIP": "None", "selector": selector(options, owner)});
         let mut created = object("v1", "Service", &name, spec);
         // Cluster DNS knows a client by its address, and that of the host's network is every such Pod's.
-        if let Some(service) = project.services.get(owner).filter(|it| !is_old && !it.is_on_host_network()) {
+        if let Some(service) = project.services.get(owner).filter(|it| !it.is_on_host_network()) {
             let networks = service.network_names().into_iter().map(str::to_owned).collect();
             let names = Names { project: options.name.to_owned(), networks, spellings: Vec::from_iter(spellings) };
             created["metadata"]["annotations"][NAMES_ANNOTATION] = json!(names).to_string().into();
@@ -118,7 +117,7 @@ fn connects_to(service: &Service, host: &str) -> bool {
         || service.command.iter().chain(&service.entrypoint).flatten().any(is_in_address)
 }
 
-pub(crate) fn check_networks(project: &Project, options: &Options<'_>, findings: &mut Findings) {
+pub(crate) fn check_networks(project: &Project, findings: &mut Findings) {
     for (name, network) in &project.networks {
         let subject = format!("the network {name}");
         if let Some(driver) = network.driver.as_deref().filter(|driver| !["bridge", "overlay"].contains(driver)) {
@@ -126,14 +125,7 @@ pub(crate) fn check_networks(project: &Project, options: &Options<'_>, findings:
         } else if network.external {
             findings.note(&subject, "it stands for the namespace, so what shares it must be deployed there");
         }
-        if !options.has_old_defaults() {
-            check_addresses(project, &subject, network, findings);
-        } else if network.internal {
-            findings.warn(&subject, "`internal` has no effect with this App's defaults");
-        }
-    }
-    if project.networks.len() > 1 && options.has_old_defaults() {
-        findings.warn("the project", "networks do not separate services with this App's defaults");
+        check_addresses(project, &subject, network, findings);
     }
 }
 
@@ -189,14 +181,7 @@ pub(crate) fn configure_dns(
 }
 
 /// Sets the fields of a Pod that concern the network.
-pub(crate) fn configure(
-    pod: &mut Value,
-    options: &Options<'_>,
-    name: &str,
-    service: &Service,
-    is_single: bool,
-    findings: &mut Findings,
-) {
+pub(crate) fn configure(pod: &mut Value, name: &str, service: &Service, is_single: bool, findings: &mut Findings) {
     match service.network_mode.as_deref() {
         None | Some("bridge" | "default") => {
             // The Pod then finds its own name before it is ready.
@@ -212,7 +197,7 @@ pub(crate) fn configure(
     for (host, address) in service.extra_hosts.iter().filter_map(|entry| entry.split_once(['=', ':'])) {
         match address.trim_matches(['[', ']']).parse() {
             Ok(address) => by_address.entry(address).or_default().push(host),
-            Err(_) if address == HOST_GATEWAY && !options.has_old_defaults() => {}
+            Err(_) if address == HOST_GATEWAY => {}
             Err(_) => findings.warn(name, format!("{host} does not resolve; give it an address in `extra_hosts`")),
         }
     }

@@ -42,16 +42,3 @@ pub(crate) fn of(
         synced: storage.synced.clone(),
     }
 }
-
-/// For an App with the defaults of 0.3, whose Pods have no such annotation.
-pub(crate) fn warn_of_unused(name: &str, service: &Service, findings: &mut Findings) {
-    for (is_set, key) in [
-        (!service.ulimits.is_empty(), "ulimits"),
-        (service.stop_signal.is_some(), "stop_signal"),
-        (!service.dns.is_empty(), "dns"),
-    ] {
-        if is_set {
-            findings.warn(name, format!("`{key}` has no effect with this App's defaults"));
-        }
-    }
-}

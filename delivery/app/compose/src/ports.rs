@@ -79,7 +79,7 @@ pub(crate) fn expose(
         for (suffix, kind, ports) in all.into_iter().filter(|(.., ports)| !ports.is_empty()) {
             let spec = json!({"type": kind, "selector": selector(options, name), "ports": ports});
             let mut created = object("v1", "Service", &format!("{}-{suffix}", label(name)), spec);
-            if kind != "ClusterIP" && !options.has_old_defaults() {
+            if kind != "ClusterIP" {
                 // A node that forwarded a connection to another would replace the client's address.
                 created["spec"]["externalTrafficPolicy"] = "Local".into();
                 if kind == "LoadBalancer" {
@@ -116,7 +116,7 @@ impl Publisher<'_> {
         let is_unpublished = service.is_on_host_network() || is_internal(self.project, service);
         if service.ports.len() > MAX_PORTS {
             self.findings.refuse(name, format!("it publishes more than {MAX_PORTS} ports; use `network_mode: host`"));
-        } else if is_unpublished && !service.ports.is_empty() && !self.options.has_old_defaults() {
+        } else if is_unpublished && !service.ports.is_empty() {
             self.findings.warn(name, "as under Docker, `ports` has no effect on the host's or an internal network");
         } else {
             for port in &service.ports {
@@ -128,7 +128,6 @@ impl Publisher<'_> {
 
     fn add(&mut self, name: &str, port: &Port, all: &mut Published) {
         let (target, protocol, number) = (port.target, protocol(port), number(port));
-        let is_old = self.options.has_old_defaults();
         let of_ingress = number.filter(|it| protocol == "tcp" && INGRESS_PORTS.contains(it));
         let is_displaced = of_ingress.is_some() && !self.routed.is_empty();
         let address = port.host_ip.as_deref().and_then(|address| address.parse::<IpAddr>().ok());
@@ -136,7 +135,7 @@ impl Publisher<'_> {
             return self.add_bound(name, port, address, number.filter(|_| !is_displaced), all);
         }
         match of_ingress {
-            Some(number) if is_displaced && (is_old || self.routed.contains_key(name)) => {
+            Some(number) if is_displaced && self.routed.contains_key(name) => {
                 let message = format!("port {number} is not published, because the Ingress needs it for the hosts");
                 return self.findings.warn(name, message);
             }
@@ -150,7 +149,7 @@ impl Publisher<'_> {
             }
             _ => {}
         }
-        if let Some(number) = number.filter(|_| !is_old) {
+        if let Some(number) = number {
             self.reserve(name, port, number, None);
         }
         let entry = service_port(protocol, number.unwrap_or(target), target);
@@ -174,8 +173,7 @@ impl Publisher<'_> {
     /// A port of one address. Publishing it on all would expose what the file keeps private.
     fn add_bound(&mut self, name: &str, port: &Port, address: IpAddr, number: Option<u16>, all: &mut Published) {
         let (target, protocol) = (port.target, protocol(port).to_ascii_uppercase());
-        let is_old = self.options.has_old_defaults();
-        if !is_old && !address.is_loopback() {
+        if !address.is_loopback() {
             let advice = "remove the address to publish it on the Pod's node, or write 127.0.0.1";
             let problem = format!("port {target} is bound to {address}, which the Pod's node may not have; {advice}");
             return self.findings.refuse(name, problem);
@@ -183,7 +181,7 @@ impl Publisher<'_> {
         // A container can list each of its ports once.
         let is_first = !all.loopback.iter().any(|it| it["containerPort"] == target && it["protocol"] == protocol);
         let is_forbidden = self.options.surroundings.forbids_host_ports;
-        match number.filter(|_| !is_old && !is_forbidden && is_first && address.is_ipv4()) {
+        match number.filter(|_| !is_forbidden && is_first && address.is_ipv4()) {
             Some(number) => {
                 self.reserve(name, port, number, Some(address));
                 let host = address.to_string();
@@ -259,7 +257,7 @@ fn backend<'a>(
         };
     };
     match service.ports.iter().find(|it| number(it) == Some(port)) {
-        Some(outer) if !ports.contains(&port) && !options.has_old_defaults() => Err(format!(
+        Some(outer) if !ports.contains(&port) => Err(format!(
             "{port} is a port of the nodes, and not of the container; replace the flag with --host {name}:{}={}",
             outer.target, host.name
         )),

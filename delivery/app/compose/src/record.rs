@@ -24,7 +24,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// With the defaults of 0.3, a workload has at most the project's name.
+    /// A workload from before the migration has at most the project's name.
     pub fn of(workload: &ComposeWorkload) -> Option<Self> {
         serde_json::from_str(workload.record.as_deref()?).ok()
     }

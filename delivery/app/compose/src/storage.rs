@@ -16,8 +16,6 @@ use crate::record::Record;
 use crate::support::USE_MANIFESTS;
 
 const MAX_MOUNTS: usize = 64;
-/// With the defaults of 0.3, a volume at such a path is left out.
-const DEPENDENCY_DIRECTORIES: [&str; 3] = ["node_modules", ".venv", "site-packages"];
 const POSTGRES: &str = "/var/lib/postgresql";
 /// A volume there would only break the container.
 const KERNEL_DIRECTORIES: [&str; 3] = ["/dev", "/proc", "/sys"];
@@ -73,7 +71,8 @@ pub(crate) fn claim_source(claim: &str) -> Value {
     json!({"persistentVolumeClaim": {"claimName": claim}})
 }
 
-fn claim_of(volume: &Value) -> Option<&str> {
+/// The claim of a Pod's volume.
+pub(crate) fn claim_of(volume: &Value) -> Option<&str> {
     volume["persistentVolumeClaim"]["claimName"].as_str()
 }
 
@@ -84,28 +83,24 @@ pub(crate) struct Planner<'a> {
     pub name: &'a str,
     pub service: &'a Service,
     pub image: &'a Image,
-    /// The build context, if the image is built.
-    pub context: Option<&'a str>,
+    pub is_built: bool,
     pub replicas: u32,
     pub shared: &'a mut Shared,
     pub findings: &'a mut Findings,
     pub storage: Storage,
-    /// The targets of the mounts of source code, which the defaults of 0.3 leave out.
-    pub source_mounts: Vec<&'a str>,
 }
 
-impl<'a> Planner<'a> {
+impl Planner<'_> {
     pub fn plan(mut self) -> Storage {
         let (service, project) = (self.service, self.project);
         if service.volumes.len() + service.secrets.len() + service.configs.len() > MAX_MOUNTS {
             self.findings.refuse(self.name, format!("it has more than {MAX_MOUNTS} volumes, secrets and configs"));
             return self.storage;
         }
-        // Bind mounts go first, because they decide whether the volumes below them are needed.
+        // Volumes are named by their position, so another order would replace the Pods.
         let (binds, others): (Vec<_>, Vec<_>) = service.volumes.iter().partition(|mount| mount.kind == "bind");
         for mount in binds.into_iter().chain(others) {
             let result = match mount.kind.as_str() {
-                "bind" if self.options.has_old_defaults() => self.bind_as_in_0_3(mount),
                 "bind" => self.bind(mount),
                 "volume" => self.volume(mount),
                 "tmpfs" => {
@@ -176,7 +171,7 @@ impl<'a> Planner<'a> {
     fn memory(&mut self, target: &str, size: Option<String>, read_only: bool) {
         let mut source = json!({"emptyDir": {"medium": "Memory"}});
         set(&mut source["emptyDir"], "sizeLimit", size);
-        self.mount(source, target, None, read_only && !self.options.has_old_defaults());
+        self.mount(source, target, None, read_only);
     }
 
     /// Has the claim created. `origin` tells apart things whose names differ only in punctuation.
@@ -201,17 +196,15 @@ impl<'a> Planner<'a> {
         }
     }
 
-    pub(crate) fn mount_claim(&mut self, claim: &str, mount: &Mount) {
+    fn mount_claim(&mut self, claim: &str, mount: &Mount) {
         let sub_path = &mount.volume.subpath;
         let mounted = self.mount(claim_source(claim), &mount.target, sub_path.as_deref(), mount.read_only);
-        if mount.kind == "bind" || mount.volume.nocopy || sub_path.is_some() {
+        if mount.volume.nocopy || sub_path.is_some() {
             return;
         }
         let target = &mount.target;
         if self.image.can_copy {
             self.storage.filled.push(mounted);
-        } else if self.options.has_old_defaults() {
-            self.findings.note(self.name, format!("{claim} starts empty, without the image's files at {target}"));
         } else {
             self.storage.filled_by_node.push(target.clone());
             if mount.read_only && self.may_fill_read_only(claim) {
@@ -231,15 +224,8 @@ impl<'a> Planner<'a> {
     fn volume(&mut self, mount: &Mount) -> Result<(), String> {
         let target = mount.target.trim_end_matches('/');
         let source = mount.source.as_deref().filter(|source| !source.is_empty());
-        let is_in_source = self.source_mounts.iter().any(|parent| below(parent, target).is_some());
-        let has_dependencies = target.rsplit('/').next().is_some_and(|last| DEPENDENCY_DIRECTORIES.contains(&last));
-        let is_old = self.options.has_old_defaults();
-        if is_old && self.context.is_some() && (has_dependencies || is_in_source && source.is_none()) {
-            self.findings.warn(self.name, format!("the volume at {target} is left out, so the image's files are used"));
-            return Ok(());
-        }
         let Some(source) = source else {
-            if !is_old && self.replicas > 1 {
+            if self.replicas > 1 {
                 return Err(format!(
                     "each replica needs its own volume at {target}; mount a named volume there to share it, or a tmpfs"
                 ));
@@ -258,7 +244,7 @@ impl<'a> Planner<'a> {
         }
         let claim = if volume.external {
             let claim = label(volume.name.as_deref().unwrap_or(source));
-            if !is_old && self.options.surroundings.all_claims.as_ref().is_some_and(|all| !all.contains(&claim)) {
+            if self.options.surroundings.all_claims.as_ref().is_some_and(|all| !all.contains(&claim)) {
                 return Err(format!(
                     "the external volume {source} needs the claim {claim}; create it, or remove `external`"
                 ));
@@ -282,21 +268,14 @@ impl<'a> Planner<'a> {
         let (options, owner) = (self.options, self.owner());
         let has_claim = |path: &str| options.has_claim(&claim_name(&owner, path));
         let mut paths = self.image.volumes.clone();
-        if self.context.is_none() {
-            let assumed = Image::by_name(&self.image.reference).volumes;
-            if options.has_old_defaults() {
-                self.warn_of_lost_volumes(&assumed);
-                paths.clear();
-            }
-            paths.extend(assumed.into_iter().filter(|path| options.has_old_defaults() || has_claim(path)));
+        if !self.is_built {
+            paths.extend(Image::by_name(&self.image.reference).volumes.into_iter().filter(|path| has_claim(path)));
         }
-        if !options.has_old_defaults() {
-            paths.retain(|path| path != "/" && KERNEL_DIRECTORIES.iter().all(|it| below(it, path).is_none()));
-            paths.sort();
-            paths.dedup();
-            if paths.len() > MAX_MOUNTS {
-                self.findings.refuse(self.name, format!("its image has more than {MAX_MOUNTS} volumes"));
-            }
+        paths.retain(|path| path != "/" && KERNEL_DIRECTORIES.iter().all(|it| below(it, path).is_none()));
+        paths.sort();
+        paths.dedup();
+        if paths.len() > MAX_MOUNTS {
+            self.findings.refuse(self.name, format!("its image has more than {MAX_MOUNTS} volumes"));
         }
         let moved = [POSTGRES.to_owned(), format!("{POSTGRES}/data")];
         for path in paths.iter().take(MAX_MOUNTS) {
@@ -322,9 +301,6 @@ impl<'a> Planner<'a> {
         let (service, options) = (self.service, self.options);
         let tmpfs = service.tmpfs.iter().filter_map(|entry| entry.split(':').next());
         let mut targets = service.volumes.iter().map(|mount| mount.target.as_str()).chain(tmpfs);
-        if options.has_old_defaults() {
-            return targets.any(|it| below(it, path).is_some() || path == POSTGRES && below(path, it) == Some("data"));
-        }
         // Docker mounts a `VOLUME` below another mount too. A new claim there would hide the data of an existing one.
         let has_data = |mount: &Value| {
             let volume = self.storage.volumes.iter().find(|volume| volume["name"] == mount["name"]);
@@ -334,17 +310,6 @@ impl<'a> Planner<'a> {
         };
         targets.any(|target| below(target, path) == Some("."))
             || !options.has_claim(&claim_name(&self.owner(), path)) && self.storage.mounts.iter().any(has_data)
-    }
-
-    /// With the defaults of 0.3, only the `assumed` volumes of a pulled image get a claim.
-    fn warn_of_lost_volumes(&mut self, assumed: &[String]) {
-        let image = self.options.pulled.get(&self.image.reference);
-        for path in image.into_iter().flat_map(|image| &image.volumes) {
-            if !assumed.contains(path) && !is_temporary(path) && !self.is_covered(path) {
-                let advice = format!("save it with `cox cp`, and add `volumes: [{path}]`");
-                self.findings.warn(self.name, format!("the data in the VOLUME {path} is lost with the Pod; {advice}"));
-            }
-        }
     }
 
     /// Configs are in a Secret too, because their `content` can have secret variables.
@@ -363,7 +328,7 @@ impl<'a> Planner<'a> {
                 }
             };
             // Compose mounts a file as it is, and applies the owner and the mode only to other content.
-            let applies = self.options.has_old_defaults() || all.get(&used.source).is_some_and(|it| it.file.is_none());
+            let applies = all.get(&used.source).is_some_and(|it| it.file.is_none());
             let given = used.mode.as_ref().filter(|_| applies).and_then(mode);
             let mut mode = given.unwrap_or(if file.is_executable { 0o555 } else { 0o444 });
             if applies && (used.uid.is_some() || used.gid.is_some()) {

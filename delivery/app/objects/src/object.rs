@@ -21,6 +21,8 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
 const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(30 * 24 * 3600);
 /// Changing one of these fields deploys nothing.
 const UNHASHED: [&str; 6] = ["commitStatus", "deletionPolicy", "interval", "secretRef", "suspend", "webhook"];
+/// The values that `spec.defaults` could have up to version 0.5. The API server no longer returns that field.
+const FORMER_DEFAULTS: [&str; 3] = ["v0.2", "v0.3", "v0.4"];
 
 views::names! {
     /// The reasons of the condition `Ready` that keep an App from starting a run.
@@ -86,7 +88,7 @@ impl App {
             uid: metadata.uid().to_owned(),
             generation: metadata.generation().unwrap_or_default(),
             spec,
-            spec_hash: hash(object.spec()),
+            spec_hash: hash(object.spec(), None),
             invalid,
             poll_request: annotation(app::POLL_ANNOTATION),
             retry_request: annotation(app::RETRY_ANNOTATION),
@@ -126,7 +128,13 @@ impl App {
 
 /// The status of an App. It is empty before the controller has written one.
 pub fn status(object: &Value) -> Status {
-    json::from_str(&Parts::of(object).status().to_string()).unwrap_or_default()
+    let object = Parts::of(object);
+    let mut status: Status = json::from_str(&object.status().to_string()).unwrap_or_default();
+    // Losing `spec.defaults` must not count as a change of the spec, which would end a rollback.
+    let former = FORMER_DEFAULTS.map(|defaults| hash(object.spec(), Some(defaults)));
+    let recorded = status.runs.iter_mut().map(|run| &mut run.spec_hash).chain(&mut status.last_attempted_spec);
+    recorded.filter(|it| former.contains(it)).for_each(|it| *it = hash(object.spec(), None));
+    status
 }
 
 fn parse_spec(spec: &Value) -> Result<Spec, String> {
@@ -151,10 +159,13 @@ fn interval(spec: &Spec) -> Result<Duration, String> {
 }
 
 /// Hashes the JSON and not [`Spec`], so that a version with more fields gets the same result.
-fn hash(spec: &Value) -> String {
+fn hash(spec: &Value, defaults: Option<&str>) -> String {
     let mut spec = spec.clone();
     if let Some(fields) = spec.as_object_mut() {
-        fields.retain(|name, _| !UNHASHED.contains(&name.as_str()));
+        fields.retain(|name, _| !UNHASHED.contains(&name.as_str()) && name.as_str() != "defaults");
+        if let Some(defaults) = defaults {
+            fields.insert("defaults", defaults.into());
+        }
     }
     Sha256::digest(spec.to_string().as_bytes()).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
@@ -176,6 +187,18 @@ mod tests {
         let hash = app("suspend", json!(true)).spec_hash;
         assert_eq!(app("interval", json!("5s")).spec_hash, hash);
         assert_ne!(app("path", json!("k8s")).spec_hash, hash);
+    }
+
+    #[test]
+    fn losing_the_field_defaults_is_no_change_of_the_spec() {
+        // As version 0.5 hashes this spec with `defaults: v0.3`.
+        let runs = json!([{"specHash": "cb94628e0f6b9c17"}, {"specHash": "other"}]);
+        let mut object = json!({"spec": {"url": "https://git.example/shop.git"}});
+        object["status"] = json!({"lastAttemptedSpec": "cb94628e0f6b9c17", "runs": runs});
+        let (current, status) = (App::parse(&object).spec_hash, status(&object));
+        assert_eq!(status.last_attempted_spec.as_ref(), Some(&current));
+        assert_eq!([&*status.runs[0].spec_hash, &*status.runs[1].spec_hash], [&*current, "other"]);
+        assert_eq!(app("defaults", json!("v0.3")).spec_hash, current, "before the CRD is updated");
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub async fn baseline(client: &Client, id: &Id, spec: &Spec) -> anyhow::Result<B
         Some(good) => storage.read(good).await?,
         None => None,
     };
-    let surroundings = surroundings::read(&Objects::new(client.clone()), id, release.as_ref()).await?;
+    let surroundings = surroundings::read(&Objects::new(client.clone()), id, &storage.state, release.as_ref()).await?;
     let mut state = storage.state;
     if state.is_blank() {
         let helm = if spec.adopt { helm::find(&Objects::new(client.clone()), id).await? } else { None };

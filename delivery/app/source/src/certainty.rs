@@ -15,14 +15,23 @@ const OTHER_DIRECTORIES: [&str; 9] =
 /// A failure's message has room for about this many.
 const MAX_FLAGS: usize = 6;
 
-/// Fails with the flags that would settle it.
-pub fn check(job: &Job, tree: &Tree, objects: &mut [Value], built: &[Built], own_names: &[&str]) -> Result<()> {
+/// Fails with the flags that would settle it, unless the live release does. Then it gives the built image its name.
+pub fn check(job: &Job, tree: &Tree, objects: &mut [Value], built: &mut [Built], own_names: &[&str]) -> Result<()> {
     let spec = &job.input.spec;
     if spec.build == Some(false) || built.iter().any(|image| image.artifact.image.is_some()) {
         return Ok(());
     }
     let candidates = images::candidates(objects, built.first(), own_names);
-    question(&dockerfiles(tree), &candidates, built.first()).map_or(Ok(()), |question| Err(Error::revision(question)))
+    let dockerfiles = dockerfiles(tree);
+    let Some(question) = question(&dockerfiles, &candidates, built.first()) else { return Ok(()) };
+    match (built, &job.input.surroundings.built_images[..]) {
+        // With several Dockerfiles, the live image may be another one's.
+        ([only], [live]) if dockerfiles.len() <= 1 && candidates.iter().any(|it| it.name == *live) => {
+            only.artifact.image = Some(live.clone());
+            Ok(())
+        }
+        _ => Err(Error::revision(question)),
+    }
 }
 
 fn dockerfiles(tree: &Tree) -> Vec<&str> {
@@ -90,6 +99,25 @@ mod tests {
 
     use super::*;
     use crate::artifacts::Artifact;
+
+    #[test]
+    fn the_live_release_settles_which_image_the_only_dockerfile_builds() {
+        for (live, other_file, expected) in [
+            ("team/backend", "README", Some("team/backend")),
+            ("team/removed", "README", None),
+            ("team/backend", "tools/Dockerfile", None),
+        ] {
+            let (_directory, tree) = crate::tree::fixture(&[("Dockerfile", ""), (other_file, "")]);
+            let mut job = Job::for_test(app::Spec::default());
+            job.input.surroundings.built_images = vec![live.to_owned()];
+            let containers = json!([{"image": "team/backend:1.4.2"}, {"image": "getmeili/meilisearch"}]);
+            let mut objects = [json!({"kind": "Pod", "spec": {"containers": containers}})];
+            let artifact = Artifact { dockerfile: "Dockerfile".into(), ..Artifact::default() };
+            let mut built = [Built { artifact, ..Built::default() }];
+            let result = check(&job, &tree, &mut objects, &mut built, &["shop"]);
+            assert_eq!((result.is_ok(), built[0].artifact.image.as_deref()), (expected.is_some(), expected), "{live}");
+        }
+    }
 
     #[test]
     fn a_guess_that_could_be_wrong_is_a_question() {

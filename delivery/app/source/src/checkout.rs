@@ -58,7 +58,7 @@ impl Plan {
         scratch: &Path,
         mode: Mode,
     ) -> Result<Release> {
-        let built = match mode {
+        let mut built: Vec<Built> = match mode {
             Mode::Build => build::all(job, tree, &self.artifacts, SharedBy::ThisNode).await?,
             Mode::Preview => self.artifacts.iter().map(|it| inspect::unbuilt(job, tree, it)).collect::<Result<_>>()?,
         };
@@ -77,7 +77,7 @@ impl Plan {
                 Some(mut objects) => {
                     variables::refuse_with_manifests(&job.input.spec)?;
                     let own_names = [job.input.id.name.as_str(), repository];
-                    certainty::check(job, tree, &mut objects, &built, &own_names)?;
+                    certainty::check(job, tree, &mut objects, &mut built, &own_names)?;
                     let names = match mode {
                         Mode::Build => images::place(&mut objects, &built, &own_names)?,
                         Mode::Preview => images::place(&mut objects.clone(), &built, &own_names)?,

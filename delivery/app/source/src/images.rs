@@ -26,7 +26,6 @@ fn replaceable(image: &Value) -> Option<&str> {
 #[derive(Clone, Copy, Default)]
 struct Usage {
     is_never_pulled: bool,
-    has_no_version: bool,
 }
 
 /// Calls `visit` with each map outside of metadata, and whether it is a container.
@@ -55,10 +54,9 @@ fn usages(objects: &mut [Value]) -> BTreeMap<String, Usage> {
     let mut used: BTreeMap<String, Usage> = BTreeMap::new();
     walk_all(objects, &mut |map, is_container| {
         let Some(image) = map.get("image").filter(|_| is_container) else { return };
-        let (Some(name), Some(text)) = (replaceable(image), image.as_str()) else { return };
+        let Some(name) = replaceable(image) else { return };
         let usage = used.entry(name.to_owned()).or_default();
         usage.is_never_pulled |= map.get("imagePullPolicy").and_then(Value::as_str) == Some("Never");
-        usage.has_no_version |= text.ends_with(name) || text.ends_with(":latest");
     });
     used
 }
@@ -124,12 +122,8 @@ fn recognize<'a>(used: &'a BTreeMap<String, Usage>, built: &Built, own_names: &[
     let is_known = |name: &'a str| WELL_KNOWN.split(' ').any(|known| known == last(name));
     let is_own = |name: &'a str| own_names.iter().any(|own| own.eq_ignore_ascii_case(last(name)));
     let is_open = |name: &'a str| !is_base(name) && !is_known(name);
-    let rules: [&dyn Fn(&'a str, Usage) -> bool; 4] = [
-        &|name, _| is_own(name),
-        &|name, usage| is_open(name) && usage.is_never_pulled,
-        &|name, usage| is_open(name) && usage.has_no_version,
-        &|name, _| is_open(name),
-    ];
+    let rules: [&dyn Fn(&'a str, Usage) -> bool; 3] =
+        [&|name, _| is_own(name), &|name, usage| is_open(name) && usage.is_never_pulled, &|name, _| is_open(name)];
     for rule in rules {
         let matches: Vec<&str> = used.iter().filter(|(name, it)| rule(name, **it)).map(|it| it.0.as_str()).collect();
         match matches[..] {
@@ -218,7 +212,7 @@ mod tests {
             ("ghcr.io/acme/shop:1.2 other!", Ok("ghcr.io/acme/shop")),
             ("localhost:5000/Repo other", Ok("localhost:5000/Repo")),
             ("web:v1! worker base:1!", Ok("web")),
-            ("docker.io/library/web:latest acme/proxy:2.1", Ok("web")),
+            ("docker.io/library/web:latest postgres", Ok("web")),
             ("acme/web:1.0 postgres:16 bitnami/redis", Ok("acme/web")),
             ("web worker", Err("cannot tell which image Dockerfile builds: web, worker")),
             ("postgres:16 base", Err("no manifest uses it (they use base, postgres)")),

@@ -23,7 +23,6 @@ views::view! {
 
     struct RunConfig<'a> {
         volumes: Map<'a, &'a Value> = "Volumes",
-        working_dir: Option<&'a str> = "WorkingDir",
         healthcheck: Check<'a> = "Healthcheck",
         user: Option<&'a str> = "User",
         exposed_ports: Map<'a, &'a Value> = "ExposedPorts",
@@ -54,7 +53,6 @@ pub fn built(config: &Value, layers: &[PathBuf]) -> Image {
     let has = |program: &&str| layers.iter().any(|layer| has_program(layer, program));
     Image {
         volumes: normalized(config.volumes().keys()),
-        working_dir: config.working_dir().filter(|path| !path.is_empty()).map(str::to_owned),
         healthcheck: Some(healthcheck),
         user: config.user().filter(|user| !user.is_empty()).map(str::to_owned),
         can_copy: COPY_PROGRAMS.iter().all(has),
@@ -98,10 +96,6 @@ pub fn unbuilt(job: &Job, tree: &Tree, artifact: &Artifact) -> Result<Built> {
                 ports.extend(words.iter().filter_map(|word| word.trim_end_matches("/tcp").parse::<u16>().ok()));
             }
             Command::Volume(paths) => volumes.extend(paths.iter().map(String::as_str)),
-            Command::Workdir(path) => {
-                let current = config.working_dir.as_deref().unwrap_or("/");
-                config.working_dir = Some(dockerfile::path::absolute(current, path));
-            }
             Command::Healthcheck(check) => {
                 config.healthcheck = Some(Healthcheck { test: check.test.clone(), ..Healthcheck::default() });
             }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod docker;
+mod migration;
 
 use std::collections::BTreeMap;
 
@@ -73,8 +74,6 @@ struct Setup {
     nodes: Vec<NodeLimits>,
     pulled: BTreeMap<String, Image>,
     public_text: Option<String>,
-    /// Of the references of built images.
-    built_prefix: &'static str,
 }
 
 impl Default for Setup {
@@ -86,7 +85,6 @@ impl Default for Setup {
             nodes: Vec::new(),
             pulled: BTreeMap::new(),
             public_text: None,
-            built_prefix: "built-",
         }
     }
 }
@@ -125,8 +123,7 @@ impl Setup {
         let mut findings = Findings::default();
         let builds = builds(&project, &options, &mut findings);
         let image = |build: &crate::Build| Image {
-            reference: format!("{}{}", self.built_prefix, build.name),
-            working_dir: Some("/app".into()),
+            reference: format!("built-{}", build.name),
             can_copy: true,
             ..Image::default()
         };

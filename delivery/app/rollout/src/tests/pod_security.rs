@@ -30,7 +30,7 @@ async fn host_ports_are_left_out_only_if_they_are_refused_and_not_in_use() {
     let mut lab = Lab::start().await;
     let forbids = async |lab: &Lab, live: Option<&Release>| {
         let client = Objects::new(lab.client.clone());
-        crate::surroundings::read(&client, &lab.id, live).await.unwrap().forbids_host_ports
+        crate::surroundings::read(&client, &lab.id, &Default::default(), live).await.unwrap().forbids_host_ports
     };
     assert!(!forbids(&lab, None).await, "an administrator");
     lab.act_with(json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}])).await;

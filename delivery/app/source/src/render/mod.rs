@@ -51,7 +51,31 @@ pub async fn files(job: &Job, tree: &Tree, scratch: &Path) -> Result<Option<Vec<
         return Ok(None);
     }
     check(job, &objects)?;
+    refuse_to_prune_examples(job, tree, &examples, &objects)?;
     Ok(Some(objects))
+}
+
+/// Version 0.2 applied example manifests too. Their objects must not be deleted only because they are skipped now.
+fn refuse_to_prune_examples(job: &Job, tree: &Tree, examples: &[String], objects: &[Value]) -> Result<()> {
+    let live = &job.input.surroundings.unmigrated_objects;
+    if live.is_empty() || job.input.spec.prune == Some(false) {
+        return Ok(());
+    }
+    let rendered: BTreeSet<String> = objects.iter().map(documents::title).collect();
+    let is_pruned = |title: String| live.contains(&title) && !rendered.contains(&title);
+    let has_pruned = |path: &&str| match tree.read(path).map(|content| documents::read(path, &content)) {
+        Ok(documents::File::Objects(found)) => found.iter().map(documents::title).any(is_pruned),
+        _ => false,
+    };
+    let files: Vec<&str> = examples.iter().map(String::as_str).filter(has_pruned).collect();
+    if files.is_empty() {
+        return Ok(());
+    }
+    Err(Error::revision(format!(
+        "the objects of {} are live, but examples beside a chart or kustomization are no longer applied; to keep \
+         them, move the files to a directory such as k8s; to delete them, remove the files for one release",
+        some_of(&files)
+    )))
 }
 
 /// The objects of a chart's archive. `tree` has the spec's values files.
@@ -387,6 +411,19 @@ mod tests {
         };
         assert_eq!(examples("chart/Chart.yaml"), ["docs/examples/a.yaml"]);
         assert!(examples("README").is_empty());
+    }
+
+    #[test]
+    fn the_live_objects_of_examples_are_not_pruned_unasked() {
+        let (_directory, tree) = fixture(&[("examples/db.yaml", &pod("db")), ("examples/other.yaml", &pod("other"))]);
+        let examples = ["examples/db.yaml".to_owned(), "examples/other.yaml".to_owned()];
+        let moved = documents::parse("k8s/db.yaml", pod("db").as_bytes()).unwrap();
+        let mut job = Job::for_test(app::Spec::default());
+        assert!(refuse_to_prune_examples(&job, &tree, &examples, &[]).is_ok());
+        job.input.surroundings.unmigrated_objects = vec!["Pod db".to_owned(), "Pod removed".to_owned()];
+        let message = refuse_to_prune_examples(&job, &tree, &examples, &[]).unwrap_err().message;
+        assert!(message.starts_with("the objects of examples/db.yaml are live"), "{message}");
+        assert!(refuse_to_prune_examples(&job, &tree, &examples, &moved).is_ok());
     }
 
     #[tokio::test]
