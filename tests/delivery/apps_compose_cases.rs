@@ -181,8 +181,8 @@ pub fn two_projects_in_folders_of_one_name_are_two_apps(cluster: &Cluster) {
     let (blog, wiki) = (project("blog", "7001"), project("wiki", "7001"));
     let files = [("blog/docker/compose.yaml", blog.as_str()), ("wiki/docker/compose.yaml", wiki.as_str())];
     let site = Site::new(cluster, "projects", &files);
-    // As version 0.3 deployed it.
-    site.deploy("blog/docker --name docker --defaults v0.3", true);
+    // Version 0.3 named every project after its folder.
+    site.deploy("blog/docker --name docker", true);
     site.exec("blog", "echo post >/data/blog").unwrap();
     let pod = site.names("pods");
     assert!(site.deploy("blog/docker", true).contains("projects/docker is live"));
@@ -193,7 +193,7 @@ pub fn two_projects_in_folders_of_one_name_are_two_apps(cluster: &Cluster) {
     assert_eq!(site.names("deployments"), "blog");
     site.write(&[("wiki/docker/compose.yaml", project("wiki", "7002").as_str())]);
     assert!(site.deploy("wiki/docker", true).contains("projects/wiki is live"));
-    assert_eq!(site.names("persistentvolumeclaims"), "docker-data wiki-data wiki-wiki-state");
+    assert_eq!(site.names("persistentvolumeclaims"), "docker-blog-state docker-data wiki-data wiki-wiki-state");
     site.expect_output("blog", "ls /data", "blog");
     site.expect_output("wiki", "ls /data; echo end", "end");
 }

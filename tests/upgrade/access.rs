@@ -55,7 +55,8 @@ fn check_users(disk: &Disk) {
     }
 }
 
-pub fn check_compose_app(disk: &Disk) {
+/// Deploys the stored Compose App again. Returns the output of [`COMPOSE_OBJECTS`] before and after that.
+pub fn redeploy_compose_app(disk: &Disk) -> [String; 2] {
     let state = "cox exec deploy/web -- /programs/busybox sh -c 'echo $RELEASE; /programs/busybox cat /data/note'";
     wait_for_output(disk, state, "second\nfrom the volume\n");
 
@@ -66,11 +67,13 @@ pub fn check_compose_app(disk: &Disk) {
     wait_for_output(disk, "cox app retry notes --wait; cox app status notes", &commit[..7]);
     let recorded = disk.sh("cat objects").unwrap();
     assert!(recorded.contains("PersistentVolumeClaim notes-data "), "{recorded}");
-    assert_eq!(disk.sh(COMPOSE_OBJECTS).unwrap(), recorded);
+    wait_for_output(disk, state, "second\nfrom the volume\n");
+    let current = disk.sh(COMPOSE_OBJECTS).unwrap();
 
     // The new repository lacks that commit, so only the stored release has its objects.
     disk.sh("cox app rollback notes $(cat first-commit)").unwrap();
     wait_for_output(disk, state, "first\nfrom the volume\n");
+    [recorded, current]
 }
 
 #[test]
@@ -81,7 +84,11 @@ fn revocations_a_rotated_ca_and_a_compose_app_open() {
     check_users(&disk);
     let resumed = disk.sh("cox certificates rotate-ca --resume 2>&1").unwrap();
     assert!(resumed.contains("No CA rotation is in progress"), "{resumed}");
-    check_compose_app(&disk);
+
+    // The migration replaces only the Pod, and adds a NetworkPolicy.
+    let [recorded, current] = redeploy_compose_app(&disk);
+    let mut kept = recorded.lines().filter(|line| !line.starts_with("Pod "));
+    assert!(kept.all(|line| current.contains(line)) && current.contains("NetworkPolicy "), "{recorded}\n{current}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::{check_pod, unpacked, wait_for_output};
 const ARCHIVE: &str = "e2baf68f-apps";
 
 #[test]
-#[ignore = "needs root, 1 node, git"]
+#[ignore = "needs root, 1 node, git, kustomize, openssl, python3"]
 fn an_apps_releases_an_image_policy_and_a_limited_volume_open() {
     let disk = unpacked(ARCHIVE);
     disk.cox(&["server", "--detach"]).unwrap();
@@ -21,11 +21,31 @@ fn an_apps_releases_an_image_policy_and_a_limited_volume_open() {
     disk.sh("cox run unsigned --image registry.example/unsigned:v1 --image-pull-policy Never -- true").unwrap();
     wait_for_output(&disk, "cox get pod unsigned", "SignatureValidationFailed");
 
-    // The Git server is gone, so only the stored release has the first manifests.
     let release = "cox get configmap site -o jsonpath={.data.release}";
     assert_eq!(disk.sh(release).unwrap(), "second");
+
+    // That version applied examples too, so the migration must not prune one unasked.
+    let server = disk.git_server().unwrap();
+    let repository = server.repository("public").unwrap();
+    let manifest = |name: &str| format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}}}");
+    let (site, other) = (manifest("site"), manifest("other"));
+    let files = [("app/kustomization.yaml", "resources: [a.yaml]"), ("app/a.yaml", &other), ("examples/a.yaml", &site)];
+    repository.push("examples", &files).unwrap();
+    let retry = "cox app retry site --wait 2>&1 || true; cox app status site";
+    wait_for_output(&disk, retry, "the objects of examples/a.yaml are live");
+    assert_eq!(disk.sh(release).unwrap(), "second");
+
+    // The new repository lacks that commit, so only the stored release has the first manifests.
     disk.sh("cox app rollback site").unwrap();
     wait_for_output(&disk, release, "first");
+
+    let uid = "cox get configmap site -o jsonpath={.metadata.uid}";
+    let before = disk.sh(uid).unwrap();
+    repository.git(&["mv", "examples", "k8s"]).unwrap();
+    repository.push("moved", &[]).unwrap();
+    disk.sh("cox app retry site --wait").unwrap();
+    disk.sh("cox get configmap other").unwrap();
+    assert_eq!(disk.sh(uid).unwrap(), before);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 
 use testkit::stored::{BACKUP, Disk, SLEEP_STATE};
 
-use crate::access::{check_compose_app, start};
+use crate::access::{redeploy_compose_app, start};
 use crate::{unpacked, wait_for_output};
 
 const ARCHIVE: &str = "d696f707-sleeping";
@@ -51,9 +51,12 @@ fn a_sleeping_app_an_image_copy_a_compose_app_and_a_backup_open() {
     let restored = disk.sh(&format!("cox volume restore -n shop busy {BACKUP} 2>&1")).unwrap();
     assert!(restored.contains("changed while being copied"), "{restored}");
 
-    let recorded = disk.sh("cat objects").unwrap();
-    assert!(recorded.contains("NetworkPolicy "), "only the defaults v0.4 have one: {recorded}");
-    check_compose_app(&disk);
+    // The App was stored with `spec.defaults: v0.4`, so it needs no restart.
+    let [recorded, current] = redeploy_compose_app(&disk);
+    assert!(recorded.contains("NetworkPolicy "), "{recorded}");
+    assert_eq!(current, recorded);
+    let triggers = disk.sh("cox get app notes -o jsonpath={.status.runs[*].trigger}").unwrap();
+    assert!(!triggers.contains("Spec"), "losing the field has started a run: {triggers}");
     check_image_copy(&disk);
 
     // The autoscaler has had the time of those checks to wake the app by mistake.

@@ -4,6 +4,7 @@
 mod adoption;
 mod applying;
 mod hooks;
+mod migration;
 mod placeholders;
 mod plans;
 mod pod_security;
