@@ -2,6 +2,7 @@
 //! ones, until the release has passed. See docs/internals/apps.md.
 
 mod counts;
+pub mod marks;
 mod trial;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,9 @@ pub use trial::{Fault, Trial, Verdict};
 /// On a Deployment, it holds the rollout at one new replica. On a ReplicaSet, it marks that replica. The value is an ID
 /// that is unique to the canary.
 pub const ANNOTATION: &str = "delivery.coxswain.io/canary";
+
+/// With this query parameter set to `true`, the monitoring route for Ingresses returns a [`Report`].
+pub const REPORT_PARAMETER: &str = "canaries";
 
 /// What the proxies of all nodes have counted in one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use views::Value;
 use views::core::v1::{PersistentVolume, Pod};
 
-use crate::disks;
+use crate::{canaries, disks};
 
 /// For all nodes together: a diagnosis without some evidence is better than a late one.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,6 +29,9 @@ pub async fn serve(caller: &dyn Caller, request: &Request) -> Result<Response, E
     let namespace = request.query.text("namespace");
     match request.route.as_str() {
         POD_ROUTE => pod(caller, namespace, request.query.text("name")).await,
+        INGRESS_ROUTE if canaries::are_requested(&request.query)? => {
+            Response::json(&canaries::report(caller, namespace).await?)
+        }
         INGRESS_ROUTE => Response::json(&ingresses(caller, namespace).await?),
         _ => Response::json(&nodes(caller, namespace).await?),
     }
@@ -51,8 +54,12 @@ async fn pod(caller: &dyn Caller, namespace: &str, name: &str) -> Result<Respons
     Ok(Response::bytes("application/json", bytes.into()))
 }
 
+pub(crate) fn list_ingresses(namespace: &str) -> Access<'_> {
+    Access { verb: "list", group: INGRESS_GROUP, resource: "ingresses", namespace, ..Access::default() }
+}
+
 async fn ingresses(caller: &dyn Caller, namespace: &str) -> Result<Ingresses, Error> {
-    let access = Access { verb: "list", group: INGRESS_GROUP, resource: "ingresses", namespace, ..Access::default() };
+    let access = list_ingresses(namespace);
     caller.authorize(access).await?;
     let (responses, warnings) = ask_all::<Vec<RouteErrors>>(caller, INGRESS_ROUTE, namespace).await;
     let mut routes = Vec::new();
@@ -157,7 +164,7 @@ async fn ask_all<T: DeserializeOwned>(caller: &dyn Caller, route: &str, namespac
     (responses, warnings)
 }
 
-async fn ask(caller: &dyn Caller, node: &str, target: &str, deadline: Instant) -> Result<Vec<u8>, Error> {
+pub(crate) async fn ask(caller: &dyn Caller, node: &str, target: &str, deadline: Instant) -> Result<Vec<u8>, Error> {
     let timed_out = || Error::unavailable("its kubelet did not respond in time".to_owned());
     if Instant::now() >= deadline {
         return Err(timed_out());

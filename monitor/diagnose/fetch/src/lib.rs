@@ -2,6 +2,7 @@
 //! [`unblock()`] writes.
 
 mod app_health;
+mod canaries;
 mod custom;
 mod evidence;
 mod list;
@@ -13,6 +14,7 @@ mod verdict;
 mod watch;
 
 pub use app_health::{AppHealth, AppState};
+pub use canaries::canaries;
 pub use evidence::{Question, explain};
 pub use list::{Collection, Snapshot, custom_objects, full_snapshot, snapshot, snapshot_with};
 pub use observe::{observe, standbys};
