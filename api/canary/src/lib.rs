@@ -15,6 +15,8 @@ pub use trial::{Fault, Trial, Verdict};
 /// On a Deployment, it holds the rollout at one new replica. On a ReplicaSet, it marks that replica. The value is an ID
 /// that is unique to the canary.
 pub const ANNOTATION: &str = "delivery.coxswain.io/canary";
+/// The condition of a Deployment whose rollout is held. A spec that allows no second Pod prevents that.
+pub const CONDITION: &str = "Canary";
 
 /// With this query parameter set to `true`, the monitoring route for Ingresses returns a [`Report`].
 pub const REPORT_PARAMETER: &str = "canaries";

@@ -3,6 +3,7 @@
 //! The sizes that a rollout settles at are upstream's. On the way there, it trusts a set's status only after that has
 //! observed the set's spec. So `maxSurge` and `maxUnavailable` hold for the Pods, however late the status is.
 
+mod canary;
 pub mod handover;
 
 use std::collections::BTreeMap;
@@ -30,6 +31,8 @@ const AVAILABILITY_RECHECK: SignedDuration = SignedDuration::from_secs(1);
 const STOP_MARGIN: SignedDuration = SignedDuration::from_secs(10);
 /// Every node knows a Pod that has been ready for this many seconds as an endpoint.
 const SETTLED_SECONDS: i32 = 3;
+/// A Pod that has no node after this long does not fit.
+const PLACEMENT: SignedDuration = SignedDuration::from_secs(3);
 
 /// A ReplicaSet, with what the Pod cache says about it.
 pub struct Set {
@@ -51,6 +54,8 @@ pub struct Set {
     pub has_failed_to_start: bool,
     /// Whether a Pod has been ready for [`SETTLED_SECONDS`].
     has_settled_pod: bool,
+    /// Whether a Pod has had no node for [`PLACEMENT`].
+    has_unplaced_pod: bool,
     /// For the caller to set: whether its Pod must not run beside one of the Deployment's template.
     pub shares_data: bool,
     /// For the caller to set, from [`super::trial::failure`].
@@ -67,7 +72,9 @@ impl Set {
         let observed = object.status.as_ref().and_then(|status| status.observed_generation);
         let is_live = |pod: &&Arc<Pod>| !pod.is_terminal() && pod.deletion.is_none_or(|end| now < end + STOP_MARGIN);
         let writes = |pod: &Arc<Pod>| pod.template.storage.has_claim || pod.template.storage.has_host_path;
+        let is_unplaced = |pod: &Arc<Pod>| pod.node.is_empty() && pod.created.is_some_and(|it| it + PLACEMENT <= now);
         Self {
+            has_unplaced_pod: pods.iter().any(|pod| pod.is_active() && is_unplaced(pod)),
             has_live_pods: pods.iter().any(|pod| is_live(&pod)),
             has_failed_to_start: false,
             has_settled_pod: pods.iter().any(|pod| pod.is_active() && pod.availability(SETTLED_SECONDS, now).is_ok()),
@@ -138,7 +145,8 @@ pub fn plan(found: &Deployment, sets: Vec<Set>, sleep: Sleep, now: Timestamp) ->
     let is_waking = sleep != Sleep::Never && !is_deleting && planner.replicas() > 0 && planner.active().is_empty();
     let is_untried = sleep == Sleep::Asleep && Template::of_deployment(found, &planner.objects()) == Template::Untried;
     let waits_for_old_pods = is_waking && planner.would_overlap();
-    let is_rollout = !is_deleting && !is_paused && !is_untried && !waits_for_old_pods && !planner.is_scaled();
+    let is_scaled = planner.is_scaled() && !planner.is_canary();
+    let is_rollout = !is_deleting && !is_paused && !is_untried && !waits_for_old_pods && !is_scaled;
     if !is_deleting {
         status::note_pause(&mut planner.deployment, now);
     }
@@ -155,10 +163,13 @@ pub fn plan(found: &Deployment, sets: Vec<Set>, sleep: Sleep, now: Timestamp) ->
     if !is_untried && !waits_for_old_pods {
         planner.update_new();
     }
+    let is_canary = planner.is_canary();
     if let Some(start) = start.filter(|_| !waits_for_old_pods) {
+        planner.review_canaries(is_canary);
         match is_rollout {
             false => planner.scale(),
             true if is_handover => planner.hand_over(start),
+            true if is_canary => planner.try_canary(),
             true if rollout::is_rolling(found) => planner.roll(),
             true => planner.recreate(),
         }
@@ -171,7 +182,10 @@ pub fn plan(found: &Deployment, sets: Vec<Set>, sleep: Sleep, now: Timestamp) ->
         // Otherwise `kubectl rollout status` would report success.
         status.observed_generation = found.status.as_ref().and_then(|old| old.observed_generation);
     }
-    let deadline = is_rollout.then(|| status::progress(&planner.deployment, &mut status, &all, new, now)).flatten();
+    let extended = planner.awaiting_verdict();
+    let judged = extended.as_ref().unwrap_or(&planner.deployment);
+    let deadline = is_rollout.then(|| status::progress(judged, &mut status, &all, new, now)).flatten();
+    canary::report(&mut status, is_canary && is_rollout, now);
     planner.report_fallback(&mut status, now);
     let requests = planner.requests(is_rollout);
     let mut writes = planner.writes();
@@ -180,6 +194,8 @@ pub fn plan(found: &Deployment, sets: Vec<Set>, sleep: Sleep, now: Timestamp) ->
         writes.extend(planner.expired().into_iter().map(Write::Delete));
     }
     let is_waiting = waits_for_old_pods || is_tried_alone || planner.is_on_trial() || planner.is_status_ahead();
+    // No event shows that a Pod has had no node for long enough.
+    let is_waiting = is_waiting || (is_canary && is_rollout && extended.is_none());
     let recheck = deadline.into_iter().chain(is_waiting.then_some(AVAILABILITY_RECHECK)).min();
 
     let mut updated = planner.deployment;
@@ -392,11 +408,12 @@ impl Planner {
             size => size,
         };
         self.resize(new, to);
-        self.shrink_old(new);
+        self.shrink_old(new, i32::MAX);
     }
 
-    /// Removes the old sets' unavailable Pods, and then as many others as `maxUnavailable` allows. The oldest go first.
-    fn shrink_old(&mut self, new: usize) {
+    /// Removes the old sets' unavailable Pods, and then as many others as `maxUnavailable` allows, up to `limit` in
+    /// all. The oldest go first.
+    fn shrink_old(&mut self, new: usize, mut limit: i32) {
         let old = self.active_old();
         let min_available = self.replicas() - rollout::max_unavailable(&self.deployment);
         let mut spare = total(self.sets.iter().map(Set::surely_available)) - min_available;
@@ -405,8 +422,9 @@ impl Planner {
         let mut dispensable = old_pods.saturating_add(self.sets[new].surely_available()) - min_available;
         for index in old {
             let set = &self.sets[index];
-            let unavailable = set.surely_unavailable().min(dispensable).max(0);
-            let others = (set.size() - unavailable).min(spare).max(0);
+            let unavailable = set.surely_unavailable().min(dispensable).min(limit).max(0);
+            let others = (set.size() - unavailable).min(spare).min(limit - unavailable).max(0);
+            limit -= unavailable + others;
             dispensable -= unavailable;
             spare -= others;
             self.resize(index, set.size() - unavailable - others);

@@ -23,7 +23,8 @@ pub const DEPRECATED_ROLLBACK: &str = "deprecated.deployment.rollback.to";
 /// Marks a ReplicaSet that replaces a single writer, until its Pod has been available. No fallback leads to it.
 pub const UNPROVEN: &str = "coxswain/unproven";
 /// Annotations that are not copied between a Deployment and its ReplicaSets.
-pub const NOT_COPIED: [&str; 7] = [LAST_APPLIED, REVISION, HISTORY, DESIRED, MAX, DEPRECATED_ROLLBACK, UNPROVEN];
+pub const NOT_COPIED: [&str; 8] =
+    [LAST_APPLIED, REVISION, HISTORY, DESIRED, MAX, DEPRECATED_ROLLBACK, UNPROVEN, canary::ANNOTATION];
 /// Longest text of the revision history.
 const HISTORY_CHARS: usize = 2000;
 /// Digits and consonants: a hash spells no words (apimachinery `rand.SafeEncodeString`).

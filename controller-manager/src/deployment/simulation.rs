@@ -131,6 +131,11 @@ impl Cluster {
     fn user_step(&mut self) {
         let deployment = Arc::make_mut(self.deployment.change());
         *deployment.metadata.generation.as_mut().unwrap() += 1;
+        // Half of the seeds also start and end canaries.
+        if self.seed % 2 == 1 {
+            let id = self.rng.bool().then(|| self.rng.u32(..).to_string());
+            deployment.metadata.annotations = id.map(|id| [(canary::ANNOTATION.to_owned(), id)].into());
+        }
         let spec = &mut deployment.spec;
         match self.rng.u8(..if self.is_scaled { 6 } else { 1 }) {
             0 | 1 => spec.template = serde_json::from_value(template(self.rng.usize(..4))).unwrap(),
@@ -333,8 +338,54 @@ fn rollouts_keep_their_limits_and_end() {
         let version = cluster.rng.usize(1..4);
         let last = Arc::make_mut(cluster.deployment.change());
         *last.metadata.generation.as_mut().unwrap() += 1;
+        last.annotations_mut().remove(canary::ANNOTATION);
         let spec = &mut last.spec;
         (spec.paused, spec.template) = (None, serde_json::from_value(template(version)).unwrap());
         cluster.finish(version);
+    }
+}
+
+#[test]
+fn a_canary_is_one_replica_beside_the_old_ones_until_it_passes() {
+    for seed in 0..SEEDS / 4 {
+        let mut cluster = Cluster::new(seed);
+        cluster.finish(1);
+        let mut change = |edit: &dyn Fn(&mut Deployment)| {
+            let deployment = Arc::make_mut(cluster.deployment.change());
+            *deployment.metadata.generation.as_mut().unwrap() += 1;
+            edit(deployment);
+            (0..RANDOM_STEPS).for_each(|_| {
+                cluster.max_pods = cluster.max_pods.max(rollout::max_pods(cluster.deployment.live()));
+                cluster.system_step();
+            });
+            let live = cluster.deployment.live();
+            let is_held = live
+                .status
+                .iter()
+                .flat_map(|it| it.conditions.iter().flatten())
+                .any(|it| it.type_.as_deref() == Some(canary::CONDITION));
+            let pods = [1, 2, 3].map(|version| cluster.count(|pod| pod.is_active() && pod.name == version.to_string()));
+            let old = rollout::replicas(live).min(rollout::max_pods(live) - 1);
+            (rollout::is_rolling(live) && old > 0).then_some((is_held, pods, old))
+        };
+        let start = |version: usize| {
+            move |deployment: &mut Deployment| {
+                deployment.spec.template = serde_json::from_value(template(version)).unwrap();
+                deployment.annotations_mut().insert(canary::ANNOTATION.to_owned(), version.to_string());
+            }
+        };
+        if let Some((is_held, pods, old)) = change(&start(2)) {
+            assert_eq!((is_held, pods), (true, [old, 1, 0]), "seed {seed}");
+            let (is_held, pods, old) = change(&start(3)).unwrap();
+            assert_eq!((is_held, pods), (true, [old, 0, 1]), "seed {seed}: a second release");
+            for replicas in [7, 2] {
+                let (is_held, pods, old) = change(&|deployment| deployment.spec.replicas = Some(replicas)).unwrap();
+                assert_eq!((is_held, pods), (true, [old, 0, 1]), "seed {seed}: scaled to {replicas}");
+            }
+            change(&|deployment| drop(deployment.annotations_mut().remove(canary::ANNOTATION)));
+            cluster.finish(3);
+        } else {
+            cluster.finish(2);
+        }
     }
 }

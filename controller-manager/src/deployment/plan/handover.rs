@@ -107,7 +107,7 @@ impl Planner {
         self.is_handover() && self.others(self.new).any(|set| set.is_irreplaceable && set.surely_available() > 0)
     }
 
-    fn restart_deadline(&mut self) {
+    pub(super) fn restart_deadline(&mut self) {
         let message = format!("Deployment {:?} is progressing.", self.deployment.name_any());
         status::note_progress(&mut self.deployment, "True", "ReplicaSetUpdated", &message, self.now);
     }
