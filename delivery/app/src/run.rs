@@ -93,6 +93,8 @@ pub trait Log: Send + Sync {
     fn step(&self, step: Step);
     /// Output of the current step, in pieces of any size.
     fn write(&self, text: &str);
+    /// The latest state of the new replicas that are tried first, in one line that replaces the one before.
+    fn canary(&self, _text: &str) {}
     /// One line about something that does not fail the run, but that the user should act on.
     fn warn(&self, text: &str) {
         self.write(&format!("warning: {text}\n"));

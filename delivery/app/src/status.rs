@@ -78,6 +78,9 @@ pub struct Run {
     /// What did not fail the run, but the user should act on. At most [`MAX_WARNINGS`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The state of the new replicas that are tried first, with their counts. It stays when the run has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub canary: Option<String>,
     /// It rendered the same objects as an earlier good run, so it applied nothing and ran no hook.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unchanged: bool,

@@ -135,6 +135,13 @@ impl Log for Progress {
         self.state.lock().log.push(text);
     }
 
+    fn canary(&self, text: &str) {
+        let line = Some(words::line(text, MESSAGE_BYTES));
+        if std::mem::replace(&mut self.state.lock().run.canary, line.clone()) != line {
+            self.changed.now();
+        }
+    }
+
     fn warn(&self, text: &str) {
         let (mut state, line) = (self.state.lock(), words::line(text, MESSAGE_BYTES));
         state.log.push_line(&format!("warning: {text}"));

@@ -39,6 +39,7 @@ fn the_schema_has_exactly_the_fields_of_the_types() {
     let failure = Some(Failure { missing_rights: vec![Right::default()], ..failure });
     let steps = vec![StepTime { step: Step::Fetch, milliseconds: None }];
     let run = Run { failure, steps, warnings: vec![String::new()], unchanged: true, ..Run::default() };
+    let run = Run { canary: Some(String::new()), ..run };
     let mut status = Status { runs: vec![run], ..Status::default() };
     conditions::update(&mut status, &Default::default(), Default::default(), "");
     let definition = objects().unwrap().pop().unwrap();

@@ -389,6 +389,9 @@ spec:
                       maxItems: 10
                       description: What did not fail the run, but should be acted on.
                       items: {type: string}
+                    canary:
+                      type: string
+                      description: The state of the new replicas that are tried first, with their counts.
                     unchanged:
                       type: boolean
                       description: It rendered the same objects as an earlier good run, so it applied nothing.

@@ -5,6 +5,7 @@
 //! called again on any server.
 
 mod baseline;
+mod canaries;
 mod checks;
 mod config_hash;
 mod conflicts;

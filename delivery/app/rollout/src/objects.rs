@@ -1,5 +1,6 @@
 //! Checks and applies the objects of a plan.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
@@ -75,6 +76,8 @@ pub struct Objects<'a> {
     pub cluster: Cluster,
     /// The tokens of the safeguards that are left out, the least recently used first.
     pub dropped: Mutex<Vec<String>>,
+    /// The titles of the Deployments that are held at one new replica, each with its run until its release begins.
+    held: Mutex<BTreeMap<String, Option<String>>>,
     id: &'a Id,
     /// The longest wait for an object to be gone.
     timeout: Duration,
@@ -82,7 +85,30 @@ pub struct Objects<'a> {
 
 impl<'a> Objects<'a> {
     pub fn new(client: &Client, id: &'a Id, timeout: Duration) -> Self {
-        Self { cluster: Cluster::new(client.clone(), FIELD_MANAGER), dropped: Mutex::default(), id, timeout }
+        let cluster = Cluster::new(client.clone(), FIELD_MANAGER);
+        Self { cluster, dropped: Mutex::default(), held: Mutex::default(), id, timeout }
+    }
+
+    /// Makes every later apply hold the Deployment's rollout at one new replica, until [`Self::release`].
+    pub fn hold(&self, deployment: &Object, run: &str) {
+        self.held.lock().insert(deployment.title.clone(), Some(run.to_owned()));
+    }
+
+    pub fn is_held(&self, object: &Object) -> bool {
+        self.held.lock().contains_key(&object.title)
+    }
+
+    /// Lets the Deployment's rollout go on. It still counts as held if the call is interrupted.
+    pub async fn release(&self, plan: &Plan, deployment: &Object) -> Result<()> {
+        self.held.lock().insert(deployment.title.clone(), None);
+        self.apply(plan, deployment, Mode::Deploy { previous: None }).await?;
+        self.held.lock().remove(&deployment.title);
+        Ok(())
+    }
+
+    /// Makes later applies hold nothing.
+    pub fn release_all(&self) {
+        self.held.lock().clear();
     }
 
     pub fn is_dropped(&self, safeguard: Safeguard, object: &Object) -> bool {
@@ -378,6 +404,11 @@ impl<'a> Objects<'a> {
                 self.drop_safeguard(safeguard, object);
                 safeguard.remove(&mut body);
             }
+        }
+        if let Some(Some(run)) = self.held.lock().get(&object.title).filter(|_| live.is_some()) {
+            // Another leader finds the same ID. A dropped safeguard makes another template, and so another canary.
+            let id = hash(format!("{} {run} {} {}", self.id, object.title, body["spec"]["template"]).as_bytes(), 8);
+            body["metadata"]["annotations"][canary::ANNOTATION] = id.into();
         }
         let (live, spec) = (Workload::of(live.unwrap_or(&Value::Null)), Workload::of(&body).spec());
         let Some(replicas) = live.spec().replicas().filter(|_| spec.json().is_object()) else {

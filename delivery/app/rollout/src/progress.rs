@@ -87,7 +87,8 @@ pub fn of(workload: &Object, is_hook: bool) -> Progress {
     }
 }
 
-fn owned<'w>(world: &'w World, owner: &Object, kind: &str) -> Vec<&'w Object> {
+/// The objects of a kind that `owner` owns.
+pub fn owned<'w>(world: &'w World, owner: &Object, kind: &str) -> Vec<&'w Object> {
     let is_owned =
         |object: &&Object| metadata(object).owner_references().iter().any(|it| it.uid() == metadata(owner).uid());
     world.list(kind, Some(&owner.key.namespace)).filter(is_owned).collect()

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use diagnose::{Cause, Engine, Key, World};
 
-use crate::plan::Object;
+use crate::plan::{Object, Plan};
 use crate::progress::WORKLOADS;
 
 /// The App before a release was applied.
@@ -18,6 +18,15 @@ pub struct Before {
     pub problems: Vec<String>,
     /// The kinds of the objects that the release removes. A new object of such a kind may be a renamed one.
     pub removed_kinds: BTreeSet<String>,
+    /// See [`has_same_routes`].
+    pub has_same_routes: bool,
+}
+
+/// Whether requests reach the Pods in the same way in both releases. If not, the release can break old Pods too.
+pub fn has_same_routes(plan: &Plan, previous: &Plan) -> bool {
+    let is_route = |object: &&Object| object.is("", "Service") || object.key.group.ends_with("networking.k8s.io");
+    let is_kept = |object: &Object| previous.objects.iter().any(|old| old.body == object.body);
+    plan.objects.iter().filter(is_route).all(is_kept)
 }
 
 impl Before {

@@ -20,7 +20,7 @@ use crate::safeguards::Safeguard;
 use crate::storage::{Attempt, Entry, LastResult, Stage, Storage, Stored};
 use crate::verify::{Options, Target, Verifier};
 use crate::workload::metadata;
-use crate::{Context, Outcome, checks, mistakes, published, rights, sleep};
+use crate::{Context, Outcome, canaries, checks, mistakes, published, rights, sleep};
 
 /// How many tolerated problems the state keeps.
 const MAX_PROBLEMS: usize = 200;
@@ -351,6 +351,7 @@ impl<'a> Run<'a> {
             objects: previous.iter().flat_map(|plan| &plan.objects).map(regressions::key).collect(),
             problems: state.problems.clone(),
             removed_kinds: state.inventory.iter().filter(is_removed).map(|entry| entry.key.kind.clone()).collect(),
+            has_same_routes: previous.is_some_and(|previous| regressions::has_same_routes(plan, previous)),
         };
         self.verifier.options = Options {
             since: state.attempt.as_ref().map_or(0, |attempt| attempt.started),
@@ -359,6 +360,12 @@ impl<'a> Run<'a> {
             honors_deadlines: true,
             min_timeout: Duration::ZERO,
         };
+
+        // A rollback is urgent, and its release has passed before.
+        let has_canaries = !is_manual && (!is_first || adopt);
+        let applied = previous.filter(|_| !state.is_dirty);
+        let has_later_steps =
+            !post_hooks.is_empty() || self.cx.spec.checks.load.is_some() || self.cx.spec.checks.drill.is_some();
 
         if !pre_hooks.is_empty() {
             self.storage.save().await?;
@@ -395,7 +402,11 @@ impl<'a> Run<'a> {
                 let own = objects.iter().filter(|object| object.key.namespace == self.cx.id.namespace);
                 self.make_room(plan, &Vec::from_iter(own.copied())).boxed().await?;
             }
+            self.verifier.canaries.start_wave(final_wave == Some(wave) && !has_later_steps);
             for object in objects {
+                if has_canaries && canaries::is_candidate(object, applied) {
+                    self.objects.hold(object, self.id);
+                }
                 targets.extend(self.apply_one(plan, object, mode).await?);
             }
             self.enter(Step::Rollout);
@@ -425,9 +436,15 @@ impl<'a> Run<'a> {
         let is_of_helm = |object: &&Object| object.hook.as_ref().is_some_and(|hook| hook.is_of_helm);
         let hooks: Vec<&Object> = hooks.iter().copied().filter(is_of_helm).collect();
         if !hooks.is_empty() {
-            let wait = self.verifier.wait(&self.objects, plan, targets);
-            if let Ok(result) = tokio::time::timeout(MAX_STALL.min(self.cx.timeout() / 2), wait).await {
-                return result;
+            loop {
+                let measured = self.verifier.canaries.measured();
+                let wait = self.verifier.wait(&self.objects, plan, targets);
+                match tokio::time::timeout(MAX_STALL.min(self.cx.timeout() / 2), wait).await {
+                    Ok(result) => return result,
+                    // The comparison of new replicas, which has a limit, is no stall.
+                    Err(_) if self.verifier.canaries.measured() > measured => {}
+                    Err(_) => break,
+                }
             }
             self.cx.line(&format!("the workloads may be waiting for the {} hooks", post.name()));
             self.enter(Step::PostHooks);

@@ -52,6 +52,11 @@ impl Safeguard {
     }
 }
 
+/// Whether the workload's annotation turns the safeguards off.
+pub fn are_off(workload: Workload<'_>) -> bool {
+    workload.metadata().annotations().get(ANNOTATION) == Some("false")
+}
+
 /// Adds the defaults to a workload, and returns those that can be dropped. `services` are the release's Services in
 /// its namespace.
 pub fn add(workload: &mut Value, services: &[Service<'_>]) -> Vec<Safeguard> {
@@ -61,7 +66,7 @@ pub fn add(workload: &mut Value, services: &[Service<'_>]) -> Vec<Safeguard> {
     let containers = spec.template().spec().containers();
     if given.api_version() != "apps/v1"
         || !matches!(kind, "Deployment" | "StatefulSet" | "DaemonSet")
-        || given.metadata().annotations().get(ANNOTATION) == Some("false")
+        || are_off(given)
         || !(is_rolling(spec.strategy()) && is_rolling(spec.update_strategy()))
         || containers.is_empty()
         || !containers.as_slice().iter().all(Value::is_object)

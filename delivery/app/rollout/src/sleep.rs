@@ -41,7 +41,8 @@ pub async fn wake(cx: Context<'_>, object: &Object, stored: &Value, previous: Op
     }
 }
 
-fn has_same_template(object: &Object, previous: Option<&Plan>) -> bool {
+/// Whether the workload has the same Pod template in `previous`.
+pub fn has_same_template(object: &Object, previous: Option<&Plan>) -> bool {
     let old = previous.and_then(|plan| plan.objects.iter().find(|old| old.key == object.key));
     old.is_some_and(|old| old.workload().spec().template().json() == object.workload().spec().template().json())
 }

@@ -1,5 +1,7 @@
 //! Waits for workloads and hooks, watches a finished rollout for the settling time, and names the cause of a failure.
 
+mod canary;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use views::batch::v1::Job;
 use views::core::v1::Pod;
 use views::meta::v1::ObjectMeta;
 
+use self::canary::Canaries;
 use crate::error::{self, Error, Result};
 use crate::objects::{Mode, Objects};
 use crate::observer::Observer;
@@ -92,6 +95,7 @@ pub struct Verifier<'a> {
     pub unproven: BTreeSet<String>,
     /// Whether a wait passes a workload that has only started, if the workload allows that.
     pub accepts_started: bool,
+    pub canaries: Canaries,
     /// Since when each safeguard has blocked its workload.
     blocked: BTreeMap<String, Instant>,
     cx: Context<'a>,
@@ -117,6 +121,7 @@ impl<'a> Verifier<'a> {
             tolerated: BTreeSet::new(),
             unproven: BTreeSet::new(),
             accepts_started: false,
+            canaries: Canaries::default(),
             blocked: BTreeMap::new(),
             cx,
             observer: Observer::default(),
@@ -140,14 +145,19 @@ impl<'a> Verifier<'a> {
         self.follow(&workloads).await?;
         let timeout = self.cx.timeout().max(self.options.min_timeout);
         let deadline = Instant::now() + timeout;
+        let measured = self.canaries.measured();
         loop {
-            let Some((target, look)) = self.examine(objects, plan, &workloads, false).await? else {
-                return Ok(());
-            };
+            let are_known = self.observe_canaries(objects, &workloads);
+            let is_strict = self.options.is_strict && self.canaries.is_settling();
+            let pending = self.examine(objects, plan, &workloads, is_strict).await?;
+            self.judge_canaries(objects, plan, &workloads, are_known).await?;
+            let Some((target, look)) = pending else { return Ok(()) };
+            let deadline = deadline + self.canaries.measured().saturating_sub(measured);
             if Instant::now() >= deadline {
                 return Err(self.timed_out(plan, target, &look, &display(timeout)).await);
             }
-            self.observer.changed(deadline.min(Instant::now() + TICK)).await;
+            let tick = if self.canaries.is_holding() { canary::POLL } else { TICK };
+            self.observer.changed(deadline.min(Instant::now() + tick)).await;
         }
     }
 
@@ -158,11 +168,12 @@ impl<'a> Verifier<'a> {
         let all: Vec<&Target> = targets.iter().filter(is_examined).collect();
         let workloads: Vec<&Target> = all.iter().copied().filter(|target| target.is_workload()).collect();
         self.follow(&all).await?;
-        let settle = self.cx.settle();
+        let settle = self.canaries.remaining(self.cx.settle());
         let (mut end, deadline) = (Instant::now() + settle, Instant::now() + settle + self.cx.timeout());
         let mut crashes = self.crashes(&workloads);
         if self.options.is_strict {
-            self.excused.clone_from(&crashes);
+            let unwatched = crashes.iter().filter(|(id, _)| !self.canaries.is_watched(id));
+            self.excused.extend(unwatched.map(|(id, count)| (id.clone(), *count)));
         }
         loop {
             let pending = self.examine(objects, plan, &workloads, self.options.is_strict).await?;
@@ -252,10 +263,12 @@ impl<'a> Verifier<'a> {
             self.observer.changed(deadline).await;
         }
         let looks: Vec<Look> = workloads.iter().map(|target| self.look(target)).collect();
-        let is_starting = |look: &Look| {
-            look.progress != Progress::Done && look.containers.iter().all(|it| it.crashes == 0 || it.is_ready)
+        let is_starting = |(target, look): (&&Target<'_>, &Look)| {
+            look.progress != Progress::Done
+                && !self.canaries.is_available(&target.key)
+                && look.containers.iter().all(|it| it.crashes == 0 || it.is_ready)
         };
-        let starting: Vec<bool> = looks.iter().map(is_starting).collect();
+        let starting: Vec<bool> = workloads.iter().zip(&looks).map(is_starting).collect();
         // A program may crash until another one of the release, such as its database, accepts connections.
         let limit = match workloads.len() {
             _ if is_strict => 1,
@@ -270,7 +283,10 @@ impl<'a> Verifier<'a> {
                 self.copy_logs(plan, target, &look, false).await;
             } else {
                 let others_start = !is_strict && starting.iter().enumerate().any(|(at, is)| *is && at != index);
-                if let Some(container) = self.crash_loop(&look, limit, others_start) {
+                let is_excused = others_start || self.shares_outage(plan, target, &look).await;
+                let crashed = self.crash_loop(&look, limit, is_excused);
+                let is_doubted = self.doubts_crash(target, crashed.is_some());
+                if let Some(container) = crashed.filter(|_| !is_doubted) {
                     return Err(self.crashed(plan, target, &look, &container).await);
                 }
             }
@@ -316,6 +332,7 @@ impl<'a> Verifier<'a> {
 
     fn report(&mut self, target: &Target<'_>, look: &Look) {
         let state = match &look.progress {
+            _ if self.canaries.holds(&target.key) => return,
             Progress::Done if target.is_task() => "finished",
             Progress::Done if look.replicas == Some(0) => "no replicas, so no Pod is checked",
             Progress::Done => "ready",
@@ -499,14 +516,20 @@ impl<'a> Verifier<'a> {
             .is_some_and(|pod| progress::created(metadata(pod)) >= self.options.since)
     }
 
-    async fn crashed(&mut self, plan: &Plan, target: &Target<'_>, look: &Look, container: &Container) -> Error {
-        // The log comes first, because the next restart replaces it.
-        let log = self.log_of(plan, container, false).await.unwrap_or_default();
+    /// Writes the end of a container's log to the run's, and returns the log.
+    async fn show_log(&mut self, plan: &Plan, container: &Container, is_current: bool) -> String {
+        let log = self.log_of(plan, container, is_current).await.unwrap_or_default();
         if !log.is_empty() {
             let lines: Vec<&str> = log.lines().collect();
             let tail = lines[lines.len().saturating_sub(20)..].join("\n");
             self.cx.line(&format!("log of Pod {}, container {}:\n{tail}", container.pod.name, container.name));
         }
+        log
+    }
+
+    async fn crashed(&mut self, plan: &Plan, target: &Target<'_>, look: &Look, container: &Container) -> Error {
+        // The log comes first, because the next restart replaces it.
+        let log = self.show_log(plan, container, false).await;
         let chain = self.explain(target).await;
         let is_specific = |cause: &Cause| findings::is_crash(cause) && !findings::is_plain_exit(cause);
         match chain.as_ref().and_then(|chain| findings::first(chain, &look.own, &is_specific)) {
@@ -562,6 +585,7 @@ impl<'a> Verifier<'a> {
         !findings::is_external(cause)
             && !findings::belongs_to_crash(chain, cause)
             && !is_contested
+            && !(cause.reason == Reason::RouteErrors && self.canaries.explains_errors(self.before.has_same_routes))
             && self.before.is_worse(chain, cause, now())
     }
 

@@ -39,6 +39,9 @@ impl Run<'_> {
             let why =
                 if self.storage.state.good.is_empty() { "no earlier good release exists" } else { "rollbacks are off" };
             self.cx.line(&format!("the failed release stays applied, because {why}"));
+            if self.verifier.canaries.is_holding() {
+                self.cx.log.warn("the old Pods keep running beside one new replica, until the next release");
+            }
         }
         let has_started = is_changed || self.attempt().is_some_and(|attempt| !attempt.failed_hooks.is_empty());
         if let Some(plan) = plan.filter(|_| has_started) {
@@ -56,6 +59,7 @@ impl Run<'_> {
             return Ok(());
         };
         self.enter(Step::Rollback);
+        self.objects.release_all();
         self.cx.line(&format!("rolling back to {}; {MIGRATIONS_NOTE}", short(&good.revision.id)));
         let mut plan = Plan::new(self.cx.id, &self.storage.require(&good).await?.objects, self.id)?;
         let is_for_rollback = |phase: &Phase| matches!(phase, Phase::PreRollback | Phase::PostRollback);
