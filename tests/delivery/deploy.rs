@@ -12,6 +12,7 @@ use testkit::net::run;
 use testkit::{Cluster, Load, images, wait_for};
 
 use crate::COX;
+use crate::visitors::{self, Visitors};
 
 const PASSWORD: &str = "correct-horse-battery";
 /// It has no probe and no strategy, as a first manifest seldom has.
@@ -175,6 +176,34 @@ fn bad_versions_are_rolled_back_and_lose_no_request() {
     let tally = load.end().unwrap();
     assert_eq!(tally.failed, 0, "{:?}", tally.reasons);
     wait_for("only the first Pods to be left", TIMEOUT, || Ok((pods() == good).then_some(()))).unwrap();
+
+    a_version_that_passes_its_probe_and_fails_requests_reaches_one_replica(&lab);
+}
+
+fn a_version_that_passes_its_probe_and_fails_requests_reaches_one_replica(lab: &Lab) {
+    let deploy = |version: &str, script: &str, code: i32| {
+        lab.write("k8s/web.yaml", &visitors::manifests(1, version, script));
+        lab.deploy(if version == "first" { "-n visited --create-namespace --settle 0s" } else { "-n visited" }, code)
+    };
+    let network = &lab.cluster.network;
+    let pod = || lab.cluster.kubectl(&["get", "pods", "-n", "visited", "-o", "name"]).unwrap();
+    deploy("first", visitors::GOOD, 0);
+    let words = ["--silent", "--fail", "--header", "Host: site.test", "http://127.0.0.1/cgi-bin/page"];
+    wait_for("the Ingress to respond", TIMEOUT, || run(network.command("curl").args(words)).map(Some)).unwrap();
+    let (first, visits) =
+        (pod(), Visitors::start(network.open().unwrap(), vec![([127, 0, 0, 1], 80).into()], &["GET"]));
+
+    let output = deploy("second", visitors::FAILING, 1);
+    assert_has(&output, "Deployment site: the new replica failed ");
+    assert_has(&output, "no such column");
+    wait_for("only the first Pod to be left", TIMEOUT, || Ok((pod() == first).then_some(()))).unwrap();
+    assert_has(&deploy("third", visitors::GOOD, 0), "passed with one new replica: the new replica failed 0 of ");
+
+    let visits = visits.end();
+    assert!(visitors::failed(&visits, "GET").is_empty(), "{:?}", visitors::failed(&visits, "GET"));
+    assert!(visits.iter().any(|visit| visit.response.contains("third")));
+    let deployment = lab.cluster.get(&["deployment", "site", "-n", "visited"]).unwrap();
+    assert!(!deployment.to_string().to_lowercase().contains("canary"), "{deployment}");
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod scan;
 mod signatures;
 mod sources;
 mod trivy;
+mod visitors;
 mod workstation;
 
 const COX: &str = env!("CARGO_BIN_EXE_cox");

@@ -23,6 +23,11 @@ fn wait_held(site: &Site, step: &str) {
 /// Waits until the leader has stopped at `step`, kills its process, and returns its number.
 fn kill_at(site: &mut Site, step: &str) -> usize {
     wait_held(site, step);
+    kill_leader(site)
+}
+
+/// Kills the process of the server that runs the Apps, and returns its number.
+pub(super) fn kill_leader(site: &mut Site) -> usize {
     let is_held = |lease: &Value| lease["spec"]["holderIdentity"].as_str().is_some_and(|holder| !holder.is_empty());
     let lease = site.kubectl().wait(&["lease", "cox-apps", "-n", "kube-system"], "a holder", is_held).unwrap();
     let number = lease["spec"]["holderIdentity"].as_str().unwrap()[1..2].parse().unwrap();

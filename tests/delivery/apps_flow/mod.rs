@@ -2,6 +2,7 @@
 
 mod architectures;
 mod bad_commits;
+mod canary;
 mod changes;
 mod commands;
 mod course;
