@@ -13,6 +13,7 @@ use app_releases::requests::{self, Refusal};
 use client::Objects;
 use client::objects::{collection, optional, with_query};
 use config::args::common::OutputArgs;
+use diagnose_fetch::AppHealth;
 use json::{Value, json};
 use tokio::time::{Instant, sleep};
 use views::core::v1::Event;
@@ -20,7 +21,7 @@ use views::core::v1::Event;
 use crate::args::{Action, AppArgs, Format};
 use crate::connection::{self, ClusterArgs, Connection};
 use crate::output::{note, print, show};
-use crate::{create, grant, outage, report, set, settings};
+use crate::{create, grant, health, outage, report, set, settings};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// For the controller to start a run, or to remove an App.
@@ -48,10 +49,7 @@ async fn dispatch(args: &AppArgs) -> Result<()> {
         Action::Status { name, format, .. } if format.is_json() => {
             show(Format::Json, vec![open().await?.get_object(name).await?])
         }
-        Action::Status { name, wide, .. } => {
-            let (app, status) = open().await?.get(name).await?;
-            print(&report::status(&app, &status, *wide))
-        }
+        Action::Status { name, wide, .. } => open().await?.status(name, *wide).await,
         Action::Logs { name, revision, run, follow } => {
             open().await?.logs(name, revision.as_deref(), *run, *follow).await
         }
@@ -142,7 +140,26 @@ impl Session {
             note(&format!("No Apps{place}. To create one: cox app create NAME --repo URL"));
             return Ok(());
         }
-        print(&report::list(&apps, all_namespaces))
+        print(&report::list(&apps, &self.examine(&list, all_namespaces).await, all_namespaces))
+    }
+
+    async fn status(&self, name: &str, is_wide: bool) -> Result<()> {
+        let found = self.get_object(name).await?;
+        let (app, status) = (App::parse(&found), object::status(&found));
+        print(&report::status(&app, &status, is_wide))?;
+        let healths = self.examine(&[found], false).await;
+        let why = format!("cox why app/{name}{}", self.namespace_flag);
+        healths.iter().try_for_each(|health| print(&report::health(health, &why)))
+    }
+
+    /// The health of each App. It prints why one is unknown.
+    async fn examine(&self, apps: &[Value], all_namespaces: bool) -> Vec<AppHealth> {
+        let scope = (!all_namespaces).then_some(self.namespace.as_str());
+        let examined = health::examine(self.objects.client(), apps, scope, &self.namespace).await;
+        for line in &examined.notes {
+            note(&format!("note: {}", util::terminal::escape_line(line)));
+        }
+        examined.healths
     }
 
     async fn logs(&self, name: &str, revision: Option<&str>, number: Option<u64>, follow: bool) -> Result<()> {

@@ -7,6 +7,7 @@ pub mod deploy;
 mod files;
 mod flags;
 mod grant;
+mod health;
 mod manifest;
 mod outage;
 mod output;

@@ -4,6 +4,7 @@ use app::status::{Condition, Outcome, READY, Run, Trigger};
 use app::{Fault, Right, Status, Step};
 use app_objects::object::{App, Obstacle, QUEUED};
 use app_objects::words::{self, short};
+use diagnose_fetch::AppHealth;
 use util::terminal::escape_line;
 
 pub const MIGRATION_NOTE: &str = "note: a rollback undoes no migration";
@@ -63,6 +64,12 @@ pub fn status(app: &App, status: &Status, is_wide: bool) -> String {
     text.extend(notes.into_iter().flatten().map(|note| note + "\n"));
     text.extend(warnings(status).iter().map(|warning| format!("warning: {}\n", escape_line(warning))));
     text
+}
+
+/// The last line of `cox app status`. `why` is the command that explains a problem.
+pub fn health(health: &AppHealth, why: &str) -> String {
+    let problem = health.problem.as_ref().map(|problem| format!(": {}; see `{why}`", escape_line(problem)));
+    format!("health: {}{}\n", health.state.name(), problem.unwrap_or_default())
 }
 
 /// The warnings of the newest run, and those that still apply to what is deployed.
@@ -136,20 +143,29 @@ fn times(run: &Run) -> String {
     cause.into_iter().chain(times).collect::<Vec<String>>().join(", ")
 }
 
-/// A table of Apps.
-pub fn list(apps: &[(App, Status)], has_namespace: bool) -> String {
-    let row = |(app, status): &(App, Status)| {
+/// A table of Apps. `healths` has their order.
+pub fn list(apps: &[(App, Status)], healths: &[AppHealth], has_namespace: bool) -> String {
+    let row = |((app, status), health): (&(App, Status), &AppHealth)| {
         let source = app.spec.chart.as_ref().map(|chart| &chart.url).or(app.spec.url.as_ref());
         let message = ready(status).map_or("waiting for the controller", |ready| &ready.message);
+        let is_ready = ready(status).is_some_and(|ready| ready.status == app::status::ConditionStatus::True);
+        // What serves matters more than what is being delivered.
+        let message = match &health.problem {
+            Some(problem) if is_ready => problem.clone(),
+            Some(problem) => format!("{problem}; {message}"),
+            None => message.to_owned(),
+        };
         vec![
             app.id.namespace.clone(),
             app.id.name.clone(),
             status.last_applied_revision.as_deref().map_or("-", short).to_owned(),
+            health.state.name().to_owned(),
             source.map(|url| util::redact::url(url).into_owned()).unwrap_or_default(),
             format!("{}{message}", if app.spec.suspend { "suspended; " } else { "" }),
         ]
     };
-    let rows = [cells(&["NAMESPACE", "NAME", "LIVE", "SOURCE", "STATUS"])].into_iter().chain(apps.iter().map(row));
+    let header = cells(&["NAMESPACE", "NAME", "LIVE", "HEALTH", "SOURCE", "STATUS"]);
+    let rows = [header].into_iter().chain(apps.iter().zip(healths).map(row));
     table(rows.map(|mut row| row.split_off(usize::from(!has_namespace))).collect())
 }
 
@@ -190,6 +206,20 @@ mod tests {
         let expected = "4f2a9c1  rolled back  container web exits\\n^[[2J\n\
                         b81d03e  live         tested 12 s, built 31 s, rolled out 2 s\n";
         assert_eq!(text(json!({"runs": runs})), expected);
+    }
+
+    #[test]
+    fn a_list_shows_the_problem_of_a_deployed_app() {
+        let ready = json!({
+            "type": "Ready", "status": "True", "reason": "", "message": "a is deployed", "lastTransitionTime": "",
+        });
+        let fields = json!({"status": {"conditions": [ready], "lastAppliedRevision": "a"}});
+        let apps = [(); 2].map(|()| (App::default(), app_objects::object::status(&fields)));
+        let down = AppHealth { state: diagnose_fetch::AppState::Broken, problem: Some("no\nPod".to_owned()) };
+        let expected = "NAME  LIVE  HEALTH   SOURCE  STATUS\n      a     broken           no\\nPod\n      \
+                        a     unknown          a is deployed\n";
+        assert_eq!(list(&apps, &[down.clone(), AppHealth::default()], false), expected);
+        assert_eq!(health(&down, "cox why"), "health: broken: no\\nPod; see `cox why`\n");
     }
 
     #[test]

@@ -78,7 +78,8 @@ pub fn of_run(run: &Run) -> State {
     let revision = short(&run.revision);
     match (run.outcome, &run.failure) {
         (Outcome::Replaced, _) if run.unchanged => state(True, "Deployed", format!("{revision} changes nothing")),
-        (Outcome::Live | Outcome::Replaced, _) => state(True, "Deployed", format!("{revision} is live")),
+        // Not "live": the condition does not follow the app's health.
+        (Outcome::Live | Outcome::Replaced, _) => state(True, "Deployed", format!("{revision} is deployed")),
         (Outcome::Canceled, _) => state(Unknown, "Canceled", format!("the run of {revision} was canceled")),
         (_, None) => state(Unknown, PROGRESSING, format!("deploying {revision}")),
         (Outcome::RolledBack, Some(failure)) => {

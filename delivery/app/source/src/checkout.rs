@@ -11,7 +11,7 @@ use crate::compose::{self, Compose};
 use crate::error::{Error, Result};
 use crate::job::Job;
 use crate::tree::Tree;
-use crate::{certainty, generate, images, inspect, render, variables};
+use crate::{certainty, generate, images, inspect, render, tools, variables};
 
 /// What a checkout deploys.
 pub struct Plan {
@@ -32,6 +32,7 @@ impl Plan {
         let spec = &job.input.spec;
         let plan = match compose::choose(job, tree).inspect_err(|_| job.start(Step::Build))? {
             Some(choice) => {
+                tools::require(job, &[tools::COMPOSE]).await.inspect_err(|_| job.start(Step::Render))?;
                 let compose = Box::pin(Compose::load(job, tree, choice)).await;
                 let compose = compose.inspect_err(|_| job.start(Step::Render))?;
                 Self { artifacts: compose.artifacts.clone(), compose: Some(compose) }
@@ -47,6 +48,12 @@ impl Plan {
             return Err(Error::revision("push, buildArgs or buildSecrets is set, but no image is built; remove it"));
         }
         Ok(plan)
+    }
+
+    /// Fails if the render, which follows the tests and the build, would lack a program.
+    pub async fn require_tools(&self, job: &Job, tree: &Tree) -> Result<()> {
+        let needed = if self.compose.is_some() { Vec::new() } else { render::tools(job, tree) };
+        tools::require(job, &needed).await.inspect_err(|_| job.start(Step::Render))
     }
 
     /// Tests, builds and renders. `repository` is the name of the repository or directory.

@@ -31,6 +31,7 @@ pub mod remote;
 mod render;
 mod state;
 mod tags;
+mod tools;
 mod tree;
 pub mod untrusted;
 mod url;

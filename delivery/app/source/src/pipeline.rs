@@ -14,7 +14,7 @@ use crate::protocol::{Message, send};
 use crate::state::{Workspace, create_directory, remove_directory};
 use crate::tree::Tree;
 use crate::url::Url;
-use crate::{Source, build, chart, delegate, directory, git, render};
+use crate::{Source, build, chart, delegate, directory, git, render, tools};
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -22,9 +22,15 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(60);
 pub async fn run(job: &Job, source: Option<&Source>) -> Result<Release> {
     let limit = source.map_or(POLL_TIMEOUT, |_| Duration::from_secs(job.input.settings.timeout_seconds));
     let mut work = pin!(async {
-        match source {
+        let result = match source {
             Some(source) => Box::pin(prepare(job, source)).await,
-            None => Ok(Release { revision: Box::pin(poll(job)).await?, ..Release::default() }),
+            None => Box::pin(poll(job)).await.map(|revision| Release { revision, ..Release::default() }),
+        };
+        match result {
+            Err(error) if job.current_step() == Step::Fetch || job.input.spec.chart.is_some() => {
+                Err(Box::pin(tools::source_error(job)).await.unwrap_or(error))
+            }
+            result => result,
         }
     });
     if let Ok(result) = tokio::time::timeout(limit, &mut work).await {
@@ -99,6 +105,7 @@ async fn prepare(job: &Job, source: &Source) -> Result<Release> {
     let tree = Tree::scan(&root)?;
     tree.checked(tree.refuse_lfs())?;
     let plan = tree.checked(Plan::of(job, &tree).await)?;
+    Box::pin(plan.require_tools(job, &tree)).await?;
     if matches!(source, Source::RevisionWithoutBuild(_)) && !plan.artifacts.is_empty() {
         send(&Message::NeedsBuild);
         return Ok(Release::default());

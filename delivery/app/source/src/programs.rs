@@ -10,6 +10,7 @@ use tokio::io::AsyncWriteExt as _;
 use crate::error::{Error, Result};
 use crate::job::Job;
 use crate::masks::Masks;
+use crate::tools::{Machine, missing};
 
 /// Whether a program gets the restricted network.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,7 +52,7 @@ pub async fn run(job: &Job, mut command: Command, net: Net) -> Result<Output> {
             command.hosts.clone_from(&job.input.hosts);
         }
         node.run(command).await.map_err(|error| match error {
-            sandbox_spec::Error::NotFound(program) => missing(&program, "server"),
+            sandbox_spec::Error::NotFound(program) => missing(&program, Machine::Node),
             sandbox_spec::Error::Exceeded { limit: Exceeded::Disk(_), .. } => too_large(job, "the download"),
             sandbox_spec::Error::Exceeded { .. } => Error::revision(error.to_string()),
             sandbox_spec::Error::Failed(message) => Error::environment(message),
@@ -71,10 +72,6 @@ pub fn too_large(job: &Job, what: &str) -> Error {
     ))
 }
 
-pub fn missing(program: &str, machine: &str) -> Error {
-    Error::environment(format!("{program} is not installed on this {machine}; install it in the PATH of cox"))
-}
-
 /// Runs a program with the user's own rights and environment. Its secret files are then temporary files.
 pub async fn as_user(command: Command) -> Result<Output> {
     let Command { program, args, env, directory, secrets, replaced, stdin, .. } = command;
@@ -91,7 +88,7 @@ pub async fn as_user(command: Command) -> Result<Output> {
     process.args(args.iter().map(|arg| here(arg))).envs(env.iter().map(|(name, value)| (name, here(value))));
     process.current_dir(directory.as_deref().unwrap_or(files.path())).kill_on_drop(true);
     let mut child = match process.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn() {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Err(missing(&program, "machine")),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Err(missing(&program, Machine::Workstation)),
         spawned => spawned.map_err(failed)?,
     };
     let pipe = child.stdin.take();

@@ -20,6 +20,7 @@ use json::Value;
 
 use self::checkout::Checkout;
 pub use self::identity::{ComposeProject, compose_project};
+pub(crate) use self::normalize::find_program;
 use self::normalize::{Environment, Normalized};
 pub use self::pulled::{ReadImage, Unread};
 use self::settings::Settings;

@@ -18,10 +18,11 @@ use crate::job::Job;
 use crate::masks::Masks;
 use crate::programs::{self, Net, add_secret, set_env};
 use crate::state::private_temporary;
+use crate::tools::{self, Machine};
 use crate::tree::{Tree, join, split};
 use crate::{SecretData, variables};
 
-const PROGRAM: &str = "docker-compose";
+const PROGRAM: &str = tools::COMPOSE.program;
 /// Where the Docker CLI looks for its plugins, besides the user's directory.
 const PLUGIN_DIRECTORIES: [&str; 4] = [
     "/usr/local/lib/docker/cli-plugins",
@@ -298,11 +299,12 @@ impl Changes {
     }
 }
 
-fn find_program(job: &Job) -> Result<String> {
+/// The path of Compose.
+pub fn find_program(job: &Job) -> Result<String> {
     #[cfg(test)]
     if let Some(program) = job.compose_program {
         return Ok(sandbox_spec::find(program)
-            .ok_or_else(|| programs::missing(program, "machine"))?
+            .ok_or_else(|| tools::missing(program, Machine::Workstation))?
             .display()
             .to_string());
     }
@@ -311,8 +313,7 @@ fn find_program(job: &Job) -> Result<String> {
     // A `docker-compose` in the PATH may be version 1, which prints no JSON.
     let mut candidates = directories.map(|directory| directory.join(PROGRAM)).chain([Path::new(PROGRAM).to_owned()]);
     let found = candidates.find_map(|candidate| sandbox_spec::find(candidate.to_str()?));
-    let machine = if job.node.is_some() { "server" } else { "machine" };
-    Ok(found.ok_or_else(|| programs::missing(PROGRAM, machine))?.to_string_lossy().into_owned())
+    Ok(found.ok_or_else(|| tools::missing(PROGRAM, Machine::of(job)))?.to_string_lossy().into_owned())
 }
 
 /// Renames the entries of `.env` that the App sets. The App's then win, as a shell's do, also where other entries use

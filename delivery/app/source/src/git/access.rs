@@ -108,9 +108,6 @@ pub fn command(input: &Input, url: &Url, args: &[&str]) -> Result<Command> {
 
 /// The error for a failed `ls-remote` or `fetch`.
 pub async fn explain(job: &Job, url: &Url, stderr: &str) -> Error {
-    if url.scheme == Scheme::Ssh && sandbox_spec::find("ssh").is_none() {
-        return programs::missing("ssh", "server");
-    }
     if let Some(refusal) = job.refusal(&url.host).await {
         return refusal;
     }

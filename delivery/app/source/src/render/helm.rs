@@ -51,6 +51,11 @@ fn values_files(job: &Job, tree: &Tree) -> Result<Vec<String>> {
 pub async fn prepare(job: &Job, tree: &Tree, directory: &str, scratch: &Path) -> Result<(Vec<String>, Program)> {
     job.note(&format!("rendering the Helm chart in {directory:?}"));
     fetch_dependencies(job, tree, directory, scratch).await?;
+    prepare_offline(job, tree, directory)
+}
+
+/// As [`prepare`], but it downloads and logs nothing.
+pub fn prepare_offline(job: &Job, tree: &Tree, directory: &str) -> Result<(Vec<String>, Program)> {
     let mut values = values_files(job, tree)?;
     let usual = join(directory, SECRET_VALUES);
     if values.is_empty() && tree.read(&usual).is_ok_and(|content| secrets::format(&usual, &content).is_some()) {

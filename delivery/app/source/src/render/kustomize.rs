@@ -25,11 +25,11 @@ const CHART_WORDS: [&str; 2] = ["helmcharts", "helmchartinflationgenerator"];
 
 /// What a kustomization and those that it includes refer to.
 #[derive(Debug, Default)]
-struct References {
-    files: BTreeSet<String>,
+pub struct References {
+    pub files: BTreeSet<String>,
     /// It includes a kustomization from elsewhere, which may have charts.
     has_remote: bool,
-    has_charts: bool,
+    pub has_charts: bool,
 }
 
 /// Returns the files that may be encrypted, and the command.
@@ -58,7 +58,7 @@ pub fn prepare(job: &Job, tree: &Tree, directory: &str) -> Result<(Vec<String>, 
     Ok((references.files.into_iter().collect(), program))
 }
 
-fn references(tree: &Tree, directory: &str) -> Result<References> {
+pub fn references(tree: &Tree, directory: &str) -> Result<References> {
     let mut found = References::default();
     let (mut pending, mut seen) = (vec![directory.to_owned()], BTreeSet::new());
     while let Some(directory) = pending.pop() {

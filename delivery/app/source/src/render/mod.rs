@@ -8,6 +8,7 @@ mod helm;
 pub mod inputs;
 mod kustomize;
 mod layout;
+mod needs;
 pub mod secrets;
 mod session;
 mod sops;
@@ -22,6 +23,7 @@ use json::Value;
 use sandbox_spec::Output;
 
 use self::layout::{Layout, Unit};
+pub use self::needs::tools;
 use self::secrets::Decrypted;
 use self::templates::Render;
 use crate::error::{Error, Result, some_of};
