@@ -1,17 +1,23 @@
 //! Lets other components of a node read what its proxy has counted.
 
-use std::sync::{Arc, Weak};
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
+use canary::Comparison;
 use parking_lot::Mutex;
 
 pub use crate::proxy::{ErrorResponse, LATENCY_BUCKETS, RecentErrors, RecentMisses, Totals};
 use crate::proxy::{RouteActivity, Uptime};
+use crate::table::rollout::Tallies;
 use crate::table::{Route, SharedTable, Source, Table};
 
 /// A view of the table that a node serves. It is empty while the Ingress is not in use.
-pub struct Traffic(Mutex<Weak<ArcSwap<Table>>>);
+pub struct Traffic {
+    table: Mutex<Weak<ArcSwap<Table>>>,
+    tallies: OnceLock<Tallies>,
+}
 
 impl Default for Traffic {
     fn default() -> Self {
@@ -21,16 +27,26 @@ impl Default for Traffic {
 
 impl Traffic {
     pub const fn new() -> Self {
-        Self(Mutex::new(Weak::new()))
+        Self { table: Mutex::new(Weak::new()), tallies: OnceLock::new() }
     }
 
     /// Reads from this table for as long as it exists.
     pub(crate) fn follow(&self, table: &SharedTable) {
-        *self.0.lock() = Arc::downgrade(table);
+        *self.table.lock() = Arc::downgrade(table);
     }
 
     fn table(&self) -> Option<Arc<Table>> {
-        Some(self.0.lock().upgrade()?.load_full())
+        Some(self.table.lock().upgrade()?.load_full())
+    }
+
+    /// Where the proxy counts the requests of canaries.
+    pub(crate) fn tallies(&self) -> Tallies {
+        self.tallies.get_or_init(Tallies::default).clone()
+    }
+
+    /// The counts of the canaries in a namespace that a route leads to, by their IDs.
+    pub fn canaries(&self, namespace: &str) -> BTreeMap<String, Comparison> {
+        self.tallies().read(namespace)
     }
 
     /// The Ingresses that have had a request on this node.

@@ -17,7 +17,7 @@ use monitor_api::evidence::{
     RouteErrors, Socket, Space, UnsavedData, Volume,
 };
 use monitor_evidence::disks::{self, Measured};
-use monitor_evidence::{files, sockets};
+use monitor_evidence::{canaries, files, sockets};
 use parking_lot::Mutex;
 use util::sort::Sort;
 
@@ -41,6 +41,9 @@ pub(crate) async fn serve(layout: &Layout, kubelet: Inspector, request: Request)
     let (layout, namespace) = (layout.clone(), request.query.text("namespace").to_owned());
     match request.route.as_str() {
         POD_ROUTE => Response::json(&blocking(move || pod(&layout, &kubelet, &request.query)).await??),
+        INGRESS_ROUTE if canaries::are_requested(&request.query)? => {
+            Response::json(&crate::ingress::TRAFFIC.canaries(&namespace))
+        }
         INGRESS_ROUTE => Response::json(&routes(&namespace)),
         _ => Response::json(&node(layout, kubelet, &namespace).await?),
     }

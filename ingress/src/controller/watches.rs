@@ -26,6 +26,7 @@ use crate::plan::class::Class;
 use crate::plan::model::{Ingress, Key, Service, Slice};
 use crate::plan::nodes::{HostPorts, Node};
 use crate::plan::secrets::{Credential, Data};
+use crate::table::rollout::{Tallies, Tally};
 
 /// The label of the copied Secrets, whose value is [`NAME`].
 pub(super) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
@@ -116,6 +117,7 @@ pub(super) struct Watches {
     pub gateways: GatewayWatches,
     down_endpoints: Receiver<Arc<DownEndpoints>>,
     demand: demand::Ledger,
+    tallies: Tallies,
 }
 
 impl Watches {
@@ -145,6 +147,7 @@ impl Watches {
             unserved: Arc::clone(unserved),
             down_endpoints: config.down_endpoints.clone(),
             demand: config.demand.clone(),
+            tallies: config.traffic.tallies(),
             inbox,
         };
         let (client, all) = (|| config.client.clone(), watch::Config::default);
@@ -217,6 +220,10 @@ impl Objects for Watches {
 
     fn meter(&self, service: &NamespacedName) -> Arc<demand::Meter> {
         self.demand.meter(&service.namespace, &service.name)
+    }
+
+    fn tally(&self, namespace: &str, id: &str) -> Arc<Tally> {
+        self.tallies.of(namespace, id)
     }
 
     fn credential(&self, copy: &str) -> Option<Arc<Credential>> {

@@ -1,6 +1,6 @@
 //! The backends that Ingresses use, and their endpoints.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -14,7 +14,11 @@ use util::shrink;
 use super::Objects;
 use super::model::{Key, Port, Service, ServicePort, Slice, Target};
 use super::problem::{Problem, Reason};
+use crate::table::rollout::Marked;
 use crate::table::{Autoscaled, Backend};
+
+/// The canaries of one Service. Each request to an old endpoint is counted for each, so further ones count as old.
+const MAX_CANARIES: usize = 8;
 
 fn kind_of(ip: IpAddr) -> Option<BackendKind> {
     Local::of(ip).map(|kind| match kind {
@@ -130,7 +134,7 @@ fn fill_unless_refused(
     allowed: &[BackendKind],
 ) -> Option<(Reason, String)> {
     if let Some(refusal) = objects.service(service).and_then(|service| service.refusal.clone()) {
-        backend.update(Vec::new(), None);
+        backend.update(Vec::new(), Vec::new(), None);
         return Some((Reason::RequestsRefused, refusal.into()));
     }
     fill(backend, service, port, objects, allowed).map(|why| (Reason::InvalidBackend, why))
@@ -144,7 +148,8 @@ pub(super) fn fill(
     objects: &dyn Objects,
     allowed: &[BackendKind],
 ) -> Option<String> {
-    let mode = objects.slices(service).iter().filter_map(|slice| slice.mode).max();
+    let slices = objects.slices(service);
+    let mode = slices.iter().filter_map(|slice| slice.mode).max();
     let (mut addresses, mut problem) = match endpoints(service, port, objects, allowed, mode) {
         Ok(addresses) => (addresses, None),
         Err(why) => (Vec::new(), Some(why)),
@@ -161,10 +166,29 @@ pub(super) fn fill(
     }
     // No Pod would help a backend that has a problem.
     let mode = mode.map(|mode| if problem.is_some() { Mode::Measure } else { mode });
-    let capacity = || objects.slices(service).iter().filter_map(|slice| slice.capacity).max();
-    backend
-        .update(addresses, mode.map(|mode| Autoscaled { mode, capacity: capacity(), meter: objects.meter(service) }));
+    let capacity = || slices.iter().filter_map(|slice| slice.capacity).max();
+    let autoscaled = mode.map(|mode| Autoscaled { mode, capacity: capacity(), meter: objects.meter(service) });
+    let canaries = canaries(service, &slices, &addresses, objects);
+    backend.update(addresses, canaries, autoscaled);
     problem
+}
+
+/// The canaries that a Service's slices name, each with those of `addresses` that are its own.
+fn canaries(
+    service: &NamespacedName,
+    slices: &[Arc<Slice>],
+    addresses: &[SocketAddr],
+    objects: &dyn Objects,
+) -> Vec<Marked> {
+    let mut by_id: BTreeMap<&str, BTreeSet<IpAddr>> = BTreeMap::new();
+    for mark in slices.iter().flat_map(|slice| &slice.canaries) {
+        by_id.entry(&mark.id).or_default().insert(mark.address);
+    }
+    let marked = |(id, own): (&str, BTreeSet<IpAddr>)| Marked {
+        tally: objects.tally(&service.namespace, id),
+        addresses: addresses.iter().copied().filter(|address| own.contains(&address.ip())).collect(),
+    };
+    by_id.into_iter().take(MAX_CANARIES).map(marked).collect()
 }
 
 fn declared_port<'a>(service: &'a Service, port: &Port) -> Option<&'a ServicePort> {

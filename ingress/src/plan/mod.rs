@@ -41,6 +41,7 @@ use model::{Ingress, Key, Service, Slice};
 pub use problem::{Problem, Reason};
 use secrets::{Credential, SecretRef};
 
+use crate::table::rollout::Tally;
 use crate::table::{IngressState, Settings, Source, Table};
 
 /// The objects that Ingresses refer to.
@@ -51,6 +52,8 @@ pub trait Objects {
     fn down(&self) -> Arc<DownEndpoints>;
     /// The meter that counts the requests to an autoscaled Service.
     fn meter(&self, service: &NamespacedName) -> Arc<demand::Meter>;
+    /// The counts of the canary with this ID.
+    fn tally(&self, namespace: &str, id: &str) -> Arc<Tally>;
     /// The copy of a Secret, by [`SecretRef::copy`].
     fn credential(&self, copy: &str) -> Option<Arc<Credential>>;
     /// The last known addresses of an ExternalName, or why there are none.

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use api::NamespacedName;
+use canary::marks::{self, Mark};
 use client::informer::key_of;
 use client::load_balancer::is_granted;
 use k8s_openapi::api::core::v1 as core;
@@ -281,6 +282,8 @@ pub struct Slice {
     /// Set on the slice with which an autoscaler marks the Service.
     pub mode: Option<demand::Mode>,
     pub capacity: Option<demand::Capacity>,
+    /// The endpoints that are canaries, ready or not.
+    pub canaries: Box<[Mark]>,
 }
 
 impl From<EndpointSlice> for Slice {
@@ -290,6 +293,8 @@ impl From<EndpointSlice> for Slice {
         let capacity = mode.and_then(|_| demand::Capacity::of(&labels));
         let name = labels.remove("kubernetes.io/service-name").unwrap_or_default();
         let namespace = slice.metadata.namespace.unwrap_or_default();
+        let marked = slice.metadata.annotations.as_ref().and_then(|all| all.get(marks::ANNOTATION));
+        let canaries = marked.into_iter().flat_map(|value| marks::parse(value)).collect();
         let (mut ready, mut terminating) = (Vec::new(), Vec::new());
         for endpoint in slice.endpoints.into_iter().flatten() {
             let Some(Ok(ip)) = endpoint.addresses.first().map(|address| address.parse()) else { continue };
@@ -302,6 +307,6 @@ impl From<EndpointSlice> for Slice {
         }
         let ports = slice.ports.into_iter().flatten();
         let ports = compact(ports.filter_map(|port| tcp_port(port.name, port.port?, port.protocol.as_deref())));
-        Self { service: NamespacedName { namespace, name }, ports, ready, terminating, mode, capacity }
+        Self { service: NamespacedName { namespace, name }, ports, ready, terminating, mode, capacity, canaries }
     }
 }

@@ -92,10 +92,15 @@ impl RequestBody {
         Ok(Some(self))
     }
 
+    /// Whether [`Self::rewind`] would succeed.
+    pub fn can_rewind(&self) -> bool {
+        self.replay.is_some()
+    }
+
     /// Starts over for another attempt. Returns false if that is no longer possible.
     pub fn rewind(&mut self) -> bool {
         (self.position, self.is_complete) = (0, false);
-        self.replay.is_some()
+        self.can_rewind()
     }
 
     /// The next piece of data, which is never empty, or `None` at the end.

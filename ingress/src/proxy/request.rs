@@ -231,6 +231,7 @@ async fn respond(record: &mut Record, request: &Parts, body: Inbound) -> Result<
         filters::rewrite_response(own, &variables, response.headers_mut());
     }
     if let Some(affinity) = options.affinity.as_ref().filter(|_| session != Some(&*endpoint.id))
+        && !(backend::is_error(response.status()) && endpoint.state.is_canary())
         && let Some(cookie) = headers::affinity_cookie(affinity, &route, &endpoint.id, origin.scheme)
     {
         response.headers_mut().append(header::SET_COOKIE, cookie);

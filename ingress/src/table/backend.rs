@@ -6,9 +6,11 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use demand::{Capacity, Meter, Mode};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::EndpointState;
+use super::rollout::{Marked, Role};
 use crate::proxy::Backlog;
 
 /// One port of a Service. All routes to that port share it.
@@ -23,6 +25,8 @@ pub struct Backend {
     pub changed: Notify,
     /// Created when the first request is held.
     pub(crate) backlog: OnceLock<Box<Backlog>>,
+    /// Keeps the counts of a canary while it is not ready.
+    canaries: Mutex<Vec<Marked>>,
     turn: AtomicUsize,
 }
 
@@ -68,6 +72,7 @@ impl Backend {
             autoscaled,
             changed,
             backlog: OnceLock::new(),
+            canaries: Mutex::default(),
             turn: AtomicUsize::new(0),
         }
     }
@@ -78,21 +83,27 @@ impl Backend {
     }
 
     /// Replaces the endpoints and what is done for an autoscaler, and lets the held requests see both.
-    pub fn update(&self, addresses: Vec<SocketAddr>, autoscaled: Option<Autoscaled>) {
+    pub fn update(&self, addresses: Vec<SocketAddr>, canaries: Vec<Marked>, autoscaled: Option<Autoscaled>) {
         let is_autoscaled = autoscaled.is_some();
         let was_autoscaled = self.autoscaled.swap(autoscaled.map(Arc::new)).is_some();
-        self.set_endpoints(addresses);
+        self.replace_endpoints(addresses, canaries);
         if was_autoscaled || is_autoscaled {
             self.changed.notify_waiters();
         }
     }
 
-    /// Replaces the endpoints. One whose address remains keeps its state.
-    pub fn set_endpoints(&self, mut addresses: Vec<SocketAddr>) {
+    /// Replaces the endpoints with some of which none is a canary.
+    pub fn set_endpoints(&self, addresses: Vec<SocketAddr>) {
+        self.replace_endpoints(addresses, Vec::new());
+    }
+
+    /// An endpoint whose address remains keeps its state.
+    fn replace_endpoints(&self, mut addresses: Vec<SocketAddr>, canaries: Vec<Marked>) {
         addresses.sort_unstable();
         addresses.dedup();
-        let old = self.endpoints.load();
-        if old.iter().map(|endpoint| &endpoint.address).eq(&addresses) {
+        let (old, mut known) = (self.endpoints.load(), self.canaries.lock());
+        let has_roles = !known.is_empty() || !canaries.is_empty();
+        if !has_roles && old.iter().map(|endpoint| &endpoint.address).eq(&addresses) {
             return;
         }
         let endpoint = |address| match old.binary_search_by_key(&address, |endpoint| endpoint.address) {
@@ -102,7 +113,14 @@ impl Backend {
                 Arc::new(Endpoint { address, id, state: EndpointState::default() })
             }
         };
-        self.endpoints.store(Arc::new(addresses.into_iter().map(endpoint).collect()));
+        let endpoints: Vec<Arc<Endpoint>> = addresses.iter().copied().map(endpoint).collect();
+        if has_roles {
+            // A canary gets its role before it can be picked, and keeps it when it is removed.
+            let roles = Role::of_each(&addresses, &canaries);
+            endpoints.iter().zip(roles).for_each(|(endpoint, role)| endpoint.state.role.store(role));
+            *known = canaries;
+        }
+        self.endpoints.store(Arc::new(endpoints));
     }
 
     /// A counter for round robin: take it modulo the number of endpoints.

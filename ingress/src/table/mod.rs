@@ -16,6 +16,7 @@ mod host;
 pub mod mirror;
 mod options;
 mod path;
+pub mod rollout;
 mod route;
 mod settings;
 mod state;

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::model::{Ingress, Service, Slice};
 use super::secrets::{Credential, Data, SecretRef, Usage};
 use super::{BackendKind, Objects, Planner, Reason, Update};
+use crate::table::rollout::{Tallies, Tally};
 use crate::table::{Route, SharedTable, normalize};
 
 /// `NAMESPACE/NAME`, or a name in the namespace `a`.
@@ -85,6 +86,9 @@ pub struct Store {
     slices: HashMap<NamespacedName, Arc<Slice>>,
     pub down: DownEndpoints,
     demand: demand::Ledger,
+    pub tallies: Tallies,
+    /// The annotation that marks canaries, for the slices that are set from now on.
+    pub marks: Option<&'static str>,
     credentials: HashMap<String, Arc<Credential>>,
 }
 
@@ -103,6 +107,10 @@ impl Objects for Store {
 
     fn meter(&self, service: &NamespacedName) -> Arc<demand::Meter> {
         self.demand.meter(&service.namespace, &service.name)
+    }
+
+    fn tally(&self, namespace: &str, id: &str) -> Arc<Tally> {
+        self.tallies.of(namespace, id)
     }
 
     fn credential(&self, copy: &str) -> Option<Arc<Credential>> {
@@ -162,7 +170,8 @@ impl Cluster {
         let labels = json!({"kubernetes.io/service-name": key.name});
         let metadata = json!({"namespace": key.namespace, "name": key.name, "labels": labels});
         let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints});
-        let slice: EndpointSlice = serde_json::from_value(slice).unwrap();
+        let mut slice: EndpointSlice = serde_json::from_value(slice).unwrap();
+        slice.metadata.annotations = self.store.marks.map(|it| [(canary::marks::ANNOTATION.into(), it.into())].into());
         self.store.slices.insert(key, Arc::new(slice.into()));
         self.set_service(json!({"metadata": metadata, "spec": spec}))
     }

@@ -1,11 +1,13 @@
 //! From Services and EndpointSlices to endpoints. Nothing here connects.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::plan::testing::{Cluster, ingress};
 use crate::plan::{BackendKind, Reason};
+use crate::table::rollout::Version;
 
 fn addresses(cluster: &Cluster, url: &str) -> Vec<String> {
     cluster.route(url).unwrap().backend.endpoints.load().iter().map(|endpoint| endpoint.address.to_string()).collect()
@@ -44,6 +46,27 @@ fn endpoints_on_a_node_that_is_down_are_left_out() {
     cluster.store.down.declared.hosts.insert(both[0].ip());
     cluster.endpoints("web", &both);
     assert_eq!(addresses(&cluster, "h/"), ["10.244.1.2:80"]);
+}
+
+#[test]
+fn a_canary_is_compared_while_both_versions_are_ready_and_counted_while_it_is_marked() {
+    let mut cluster = Cluster::with([ingress("i", &["h Prefix / web"])]);
+    let mut roles = |marks, is_ready: [bool; 2]| {
+        let endpoint = |ip: &str, is_ready: bool| json!({"addresses": [ip], "conditions": {"ready": is_ready}});
+        let endpoints = json!([endpoint("10.244.0.2", is_ready[0]), endpoint("10.244.0.3", is_ready[1])]);
+        cluster.store.marks = marks;
+        cluster.service("web", json!({"ports": [{"port": 80}]}), json!([{"port": 80}]), endpoints);
+        let endpoints = cluster.route("h/").unwrap().backend.endpoints.load_full();
+        let versions = Vec::from_iter(endpoints.iter().map(|it| it.state.role.load_full().map(|role| role.version)));
+        cluster.store.tallies.of("a", "a1").count(Version::New, Duration::ZERO, false);
+        (versions, cluster.store.tallies.read("a").get("a1").map(|counts| counts.new.requests()))
+    };
+    let (marks, both) = (Some("10.244.0.3=a1"), vec![Some(Version::Old), Some(Version::New)]);
+    assert_eq!(roles(marks, [true, true]), (both.clone(), Some(1)));
+    assert_eq!(roles(marks, [true, false]), (vec![None], Some(2)));
+    assert_eq!(roles(marks, [false, true]), (vec![None], Some(3)));
+    assert_eq!(roles(marks, [true, true]), (both, Some(4)));
+    assert_eq!(roles(None, [true, true]), (vec![None, None], None));
 }
 
 #[test]

@@ -122,7 +122,11 @@ mod tests {
         let set_endpoints = |count: u16| {
             let meter = ledger.meter("shop", "web");
             let addresses = (1..=count).map(|port| SocketAddr::from(([10, 0, 0, 1], port))).collect();
-            backend.update(addresses, Some(Autoscaled { mode: Mode::Wake, capacity: Some(capacity), meter }));
+            backend.update(
+                addresses,
+                Vec::new(),
+                Some(Autoscaled { mode: Mode::Wake, capacity: Some(capacity), meter }),
+            );
         };
         let mut queue: FuturesUnordered<_> = (0..19).map(|_| backlog.take(&backend, capacity, |_| true)).collect();
         let mut slots = Vec::new();

@@ -71,7 +71,7 @@ enum Upload {
     WaitingForClient,
     WaitingForBackend,
     Complete,
-    /// The backend stopped reading. It may still have sent a response.
+    /// The backend stopped reading, or another attempt has taken the body. There may still be a response.
     Failed,
 }
 
@@ -311,6 +311,14 @@ pub(super) async fn send(attempt: Attempt<'_>) -> Result<Response<Payload>, Fail
     let head = poll_fn(|cx| connection.poll_head(cx, method, limit)).await;
     let Head { status, mut headers, body, keep_alive } =
         head.inspect_err(|_| *attempt.body = connection.body.take())?;
+    if attempt.repeats(status)
+        && let Some(body) = connection.body.take_if(|body| body.can_rewind())
+    {
+        if !body.is_complete() {
+            connection.upload = Upload::Failed;
+        }
+        *attempt.body = Some(body);
+    }
     let payload = if status == StatusCode::SWITCHING_PROTOCOLS {
         outgoing.upgrade.ok_or(Failure::BadResponse)?;
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
@@ -339,6 +347,19 @@ impl Exchange {
     /// The bytes that remain, if that is known.
     pub fn remaining(&self) -> Option<u64> {
         if let Decoder::Length(length) = self.decoder { Some(length) } else { None }
+    }
+
+    /// Waits for the first byte of a body that has a length. One without may be a stream that starts much later.
+    pub fn poll_start(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+        let has_length = self.remaining().is_some();
+        match self.connection.as_mut().filter(|connection| has_length && connection.input.is_empty()) {
+            Some(connection) => connection.poll_read(cx).map(|read| match read {
+                Ok(true) => Ok(()),
+                Ok(false) => Err(Failure::BadResponse),
+                Err(failure) => Err(failure),
+            }),
+            None => Poll::Ready(Ok(())),
+        }
     }
 
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, Failure>> {

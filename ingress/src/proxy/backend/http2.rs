@@ -179,6 +179,9 @@ pub(super) async fn send(attempt: Attempt<'_>) -> Result<Response<Payload>, Fail
         *attempt.body = state.body.take();
         state.failure.unwrap_or(failure)
     })?;
+    if attempt.repeats(response.status()) {
+        *attempt.body = deadline.upload.0.lock().body.take_if(|body| body.can_rewind());
+    }
     let hop_by_hop: Vec<_> = response.headers().keys().filter(|name| is_hop_by_hop(name)).cloned().collect();
     for name in hop_by_hop {
         response.headers_mut().remove(name);

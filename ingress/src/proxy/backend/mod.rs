@@ -8,6 +8,7 @@ pub(super) mod http1;
 pub(super) mod http2;
 mod pool;
 mod relay;
+mod rollout;
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -16,7 +17,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use http::{Response, StatusCode};
+use futures::future::Either;
+use http::{Method, Response, StatusCode};
 
 use super::body::{Content, RequestBody};
 use super::headers::Outgoing;
@@ -87,6 +89,11 @@ impl Failure {
         }
     }
 
+    /// Whether the endpoint is at fault, rather than the client or this node.
+    fn is_of_endpoint(self) -> bool {
+        matches!(self.status(), StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT)
+    }
+
     /// The reason, with details that are for operators rather than clients.
     pub fn cause(self) -> &'static str {
         match self {
@@ -98,6 +105,11 @@ impl Failure {
             _ => self.reason(),
         }
     }
+}
+
+/// Whether a backend has failed a request by responding with this status.
+pub(super) fn is_error(status: StatusCode) -> bool {
+    status.as_u16() >= 500
 }
 
 /// Whether connecting to an endpoint failed recently.
@@ -157,6 +169,51 @@ pub(super) struct Attempt<'a> {
     body: &'a mut Option<Box<RequestBody>>,
     /// A retry opens a new connection, because the other pooled ones may be closed too.
     may_reuse: bool,
+    /// Whether an error response also leaves the body for the next attempt, if it can be replayed.
+    repeats_errors: bool,
+}
+
+impl Attempt<'_> {
+    fn repeats(&self, status: StatusCode) -> bool {
+        self.repeats_errors && is_error(status)
+    }
+
+    fn send(self) -> impl Future<Output = Result<Response<Payload>, Failure>> {
+        match self.outgoing.route.options.protocol {
+            Protocol::Http | Protocol::Https => Either::Left(http1::send(self)),
+            Protocol::Grpc | Protocol::Grpcs => Either::Right(Box::pin(http2::send(self))),
+        }
+    }
+}
+
+/// The attempts of one request that have failed.
+#[derive(Clone)]
+struct Retries {
+    /// The endpoints that must not be picked.
+    excluded: Vec<SocketAddr>,
+    failed: usize,
+    unreachable: usize,
+}
+
+impl Retries {
+    /// Notes a failure, and returns whether another attempt may follow it.
+    fn allow(&mut self, failure: Failure, backend: &Backend, endpoint: &Endpoint, method: &Method) -> bool {
+        tracing::debug!(%failure, backend = backend.name, endpoint = %endpoint.address, "forwarding a request failed");
+        let is_safe = match failure {
+            Failure::ConnectFailed(_) | Failure::ConnectTimedOut => {
+                endpoint.state.health.mark_failed();
+                self.excluded.push(endpoint.address);
+                self.unreachable += 1;
+                true
+            }
+            Failure::NotProcessed => true,
+            // The limit keeps a request that crashes its backend from crashing all of them.
+            Failure::Closed => method.is_idempotent() && self.failed - self.unreachable < 2,
+            _ => false,
+        };
+        self.failed += 1;
+        is_safe && self.failed < MAX_ATTEMPTS
+    }
 }
 
 /// Sends a request, to the endpoint whose id is `session` if that is usable, and returns the head of the response.
@@ -193,7 +250,7 @@ async fn forward_autoscaled(
             Err(failure) => failure,
         };
         drop(admission);
-        if body.as_mut().is_some_and(|body| !body.rewind()) || !hold.retries(failure).await {
+        if !rewind(body) || !hold.retries(failure).await {
             return Err(failure);
         }
     }
@@ -202,54 +259,57 @@ async fn forward_autoscaled(
 async fn try_endpoints(
     backend: &Backend,
     session: Option<&str>,
-    mut excluded: Vec<SocketAddr>,
+    excluded: Vec<SocketAddr>,
     outgoing: &Outgoing<'_>,
     body: &mut Option<Box<RequestBody>>,
     latest_endpoint: &mut Option<SocketAddr>,
 ) -> Result<Forwarded, Failure> {
-    let mut unreachable = 0;
+    let mut retries = Retries { excluded, failed: 0, unreachable: 0 };
     let mut failure = Failure::NoEndpoints;
-    for number in 0..MAX_ATTEMPTS {
-        let Some(endpoint) = pick(backend, session, &excluded) else { break };
+    while let Some(endpoint) = pick(backend, session, &retries.excluded) {
         *latest_endpoint = Some(endpoint.address);
-        let attempt = Attempt { outgoing, backend, endpoint: &endpoint, body: &mut *body, may_reuse: number == 0 };
-        let result = match outgoing.route.options.protocol {
-            Protocol::Http | Protocol::Https => http1::send(attempt).await,
-            Protocol::Grpc | Protocol::Grpcs => Box::pin(http2::send(attempt)).await,
-        };
-        failure = match result {
+        if let Some(role) = endpoint.state.role.load_full() {
+            let request = rollout::Request { backend, session, outgoing };
+            return Box::pin(request.forward(endpoint, role, retries, body, latest_endpoint)).await;
+        }
+        let may_reuse = retries.failed == 0;
+        let attempt =
+            Attempt { outgoing, backend, endpoint: &endpoint, body: &mut *body, may_reuse, repeats_errors: false };
+        failure = match attempt.send().await {
             Ok(response) => return Ok(Forwarded { response, endpoint, in_flight: None }),
             Err(failure) => failure,
         };
-        tracing::debug!(%failure, backend = backend.name, endpoint = %endpoint.address, "forwarding a request failed");
-        match failure {
-            Failure::ConnectFailed(_) | Failure::ConnectTimedOut => {
-                endpoint.state.health.mark_failed();
-                excluded.push(endpoint.address);
-                unreachable += 1;
-            }
-            Failure::NotProcessed => {}
-            // The limit keeps a request that crashes its backend from crashing all of them.
-            Failure::Closed if outgoing.request.method.is_idempotent() && number - unreachable < 2 => {}
-            _ => break,
-        }
-        if body.as_mut().is_some_and(|body| !body.rewind()) {
+        if !retries.allow(failure, backend, &endpoint, &outgoing.request.method) || !rewind(body) {
             break;
         }
     }
     Err(failure)
 }
 
+/// Prepares the body, if there is one, for another attempt. Returns false if that is no longer possible.
+fn rewind(body: &mut Option<Box<RequestBody>>) -> bool {
+    body.as_mut().is_none_or(|body| body.rewind())
+}
+
 /// The session's endpoint, or else the next in turn. The endpoints are read again for each attempt.
 fn pick(backend: &Backend, session: Option<&str>, unreachable: &[SocketAddr]) -> Option<Arc<Endpoint>> {
+    pick_among(backend, session, |endpoint| !unreachable.contains(&endpoint.address), || backend.next_turn())
+}
+
+fn pick_among(
+    backend: &Backend,
+    session: Option<&str>,
+    is_candidate: impl Fn(&Endpoint) -> bool,
+    turn: impl FnOnce() -> usize,
+) -> Option<Arc<Endpoint>> {
     let endpoints = backend.endpoints.load();
-    let untried = |endpoint: &&Arc<Endpoint>| !unreachable.contains(&endpoint.address);
+    let untried = |endpoint: &&Arc<Endpoint>| is_candidate(endpoint);
     let usable = |endpoint: &&Arc<Endpoint>| untried(endpoint) && !endpoint.state.health.is_avoided();
     if let Some(endpoint) = session.and_then(|id| endpoints.iter().find(|endpoint| *endpoint.id == *id)).filter(usable)
     {
         return Some(endpoint.clone());
     }
-    let (before, after) = endpoints.split_at(backend.next_turn().checked_rem(endpoints.len())?);
+    let (before, after) = endpoints.split_at(turn().checked_rem(endpoints.len())?);
     let in_turn = || after.iter().chain(before);
     in_turn().find(usable).or_else(|| in_turn().find(untried)).cloned()
 }

@@ -9,6 +9,7 @@ mod gateway;
 mod limits;
 mod options;
 mod retries;
+mod rollout;
 mod sites;
 
 use std::convert::Infallible;
