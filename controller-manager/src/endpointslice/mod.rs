@@ -1,5 +1,6 @@
 //! The EndpointSlice controller: which addresses answer for a Service.
 
+mod canaries;
 mod hints;
 mod plan;
 mod slices;
@@ -58,8 +59,15 @@ pub fn start(context: &Arc<Context>) {
     });
     watch(context, &queue);
     watch_nodes(context, &queue, Arc::clone(&controller.auto));
+    canaries::watch(context, &queue);
     controller.slices.watch(context, &queue);
-    let ready = crate::context::synced!(context.services, context.pods, context.endpoint_slices, context.nodes);
+    let ready = crate::context::synced!(
+        context.services,
+        context.pods,
+        context.endpoint_slices,
+        context.nodes,
+        context.replica_sets
+    );
     context.spawn(NAME, queue.clone(), WORKERS, ready, move |key| {
         let (controller, queue) = (Arc::clone(&controller), queue.clone());
         async move {
@@ -138,7 +146,10 @@ fn may_change_endpoints(change: &Change<'_, Pod>) -> bool {
     let is_reported = |pod: &Pod| !pod.addresses.is_empty() || pod.turned.is_some();
     match change {
         Change::Added(pod) => is_reported(pod),
-        Change::Updated { old, new } => (is_reported(old) || is_reported(new)) && matters(old, new),
+        // The owner decides whether a Pod is a canary.
+        Change::Updated { old, new } => {
+            (is_reported(old) || is_reported(new)) && (matters(old, new) || old.template.owners != new.template.owners)
+        }
         Change::Deleted(_) => true,
     }
 }
@@ -183,6 +194,8 @@ impl Controller {
         let pods = selected_pods(context, &service);
         let triggered = self.times.look(key, &service, &pods);
         let mut plan = plan::plan(&service, &pods, &existing, |name| context.nodes.get("", name), shares.as_ref());
+        let found = canaries::among(&pods, |name| context.replica_sets.get(&key.namespace, name));
+        canaries::mark(&mut plan, &existing, &found);
         if !plan.create.is_empty() && owner::is_deleted(&self.client, &*service).await? {
             return Ok(());
         }
