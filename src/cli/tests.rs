@@ -76,8 +76,9 @@ const COMMANDS: [(&str, &str); 6] = [
     ("context yes", "app grant, backup restore, certificates rotate-ca, deploy, volume abandon, volume restore"),
     (
         "context",
-        "access replace-admin, access revoke, app create, app delete, app enable, app logs, app resume, app retry, \
-         app rollback, app set, app suspend, backup save, backup verify, build, builder limit, builder prune, \
+        "access replace-admin, access revoke, app create, app delete, app enable, app logs, app promote, app resume, \
+         app retry, app rollback, app set, app suspend, backup save, backup verify, build, builder limit, \
+         builder prune, \
          dashboard, image inspect, image load, image login, image logout, image prune, image pull, image push, \
          image remove, image save, image tag, image verify, ingress adopt, kubeconfig create, kubeconfig merge, \
          kubeconfig print, member rejoin, member remove, scan disable, scan enable, secrets rotate-key, token create, \

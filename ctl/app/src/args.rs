@@ -29,6 +29,11 @@ pub enum Action {
     /// What you do not name stays as it is. --host, --image, --values and --values-file replace all earlier ones. It
     /// exits with 1 if the run fails; the App then keeps the change, and the error says how to undo it.
     Set(Box<SetArgs>),
+    /// Give one App the commit that is live in another, with the same images, and follow the rollout
+    ///
+    /// Nothing is built. The target keeps its own variables, hosts and path. It exits with 1 if the run fails. Across
+    /// namespaces, you need the role edit in both.
+    Promote(PromoteArgs),
     /// Grant an App the rights that its last run lacked, and retry. Needs an administrator
     ///
     /// It shows the rights and asks first. They are added to those granted earlier, and end when the App is deleted.
@@ -142,6 +147,9 @@ pub struct CreateArgs {
     /// Time between polls [default: 1m]
     #[arg(long, value_name = "DURATION")]
     pub interval: Option<String>,
+    /// Deploy no push, and build nothing; only `cox app promote` changes the commit
+    #[arg(long, conflicts_with_all = ["source", "interval", "chart_version", "webhook", "wait"])]
+    pub promote_only: bool,
     /// Create the App suspended
     #[arg(long, conflicts_with = "wait")]
     pub suspend: bool,
@@ -234,6 +242,9 @@ pub struct SetArgs {
     /// Time between polls
     #[arg(long, value_name = "DURATION")]
     pub interval: Option<String>,
+    /// Deploy no more pushes, and build nothing; only `cox app promote` changes the commit
+    #[arg(long)]
+    pub promote_only: bool,
 
     #[command(flatten)]
     pub credentials: CredentialArgs,
@@ -257,6 +268,20 @@ pub struct SetArgs {
 
     #[command(flatten)]
     pub steps: StepArgs,
+}
+
+#[derive(Args, Debug)]
+pub struct PromoteArgs {
+    /// The App that has the release, as NAME or NAMESPACE/NAME
+    pub source: String,
+    /// The App that gets it, as NAME or NAMESPACE/NAME
+    pub target: String,
+    /// The start of the revision of one of the source's last five good releases [default: the live one]
+    #[arg(long)]
+    pub revision: Option<String>,
+    /// Do not wait for the run
+    #[arg(long)]
+    pub no_wait: bool,
 }
 
 /// The flags with the credentials of an App's source.

@@ -21,7 +21,7 @@ use views::core::v1::Event;
 use crate::args::{Action, AppArgs, Format};
 use crate::connection::{self, ClusterArgs, Connection};
 use crate::output::{note, print, show};
-use crate::{create, grant, health, outage, report, set, settings};
+use crate::{create, grant, health, outage, promote, report, set, settings};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// For the controller to start a run, or to remove an App.
@@ -37,6 +37,7 @@ async fn dispatch(args: &AppArgs) -> Result<()> {
     match &args.action {
         Action::Create(create) => create::run(create, &args.cluster).await,
         Action::Set(args) => set::run(args, &open().await?).await,
+        Action::Promote(args) => promote::run(args, &open().await?).await,
         Action::Grant { name, dry_run, yes } => {
             let mode = match (dry_run, yes) {
                 (true, _) => grant::Mode::Show,
@@ -87,6 +88,7 @@ pub fn spec_run<'a>(app: &App, status: &'a Status) -> Option<&'a Run> {
 }
 
 /// A connection to the cluster.
+#[derive(Clone)]
 pub struct Session {
     pub objects: Objects,
     pub server: String,
@@ -101,6 +103,12 @@ impl Session {
         ensure!(api::names::dns1123_label(&namespace).is_empty(), "invalid namespace {namespace:?}");
         let namespace_flag = cluster.namespace.as_ref().map(|name| format!(" -n {name}")).unwrap_or_default();
         Ok(Self { objects: Objects::new(client), server, namespace, namespace_flag })
+    }
+
+    /// The same connection, for the Apps of another namespace.
+    pub fn in_namespace(&self, namespace: &str) -> Result<Self> {
+        ensure!(api::names::dns1123_label(namespace).is_empty(), "invalid namespace {namespace:?}");
+        Ok(Self { namespace: namespace.to_owned(), namespace_flag: format!(" -n {namespace}"), ..self.clone() })
     }
 
     pub fn id(&self, name: &str) -> Result<Id> {
@@ -270,6 +278,7 @@ impl Session {
     pub async fn retry(&self, name: &str, wait: bool) -> Result<()> {
         let (app, status) = self.get(name).await?;
         let flag = &self.namespace_flag;
+        ensure!(!app.awaits_promotion(&status), "the App {name} has nothing to deploy before its first promotion");
         let patch = match requests::retry(&app.spec, &status, &jiff::Timestamp::now().to_string()) {
             Ok(patch) => patch,
             Err(Refusal::Suspended) => bail!("the App {name} is suspended\nhint: run `cox app resume {name}{flag}`"),
@@ -308,7 +317,7 @@ impl Session {
             );
         };
         self.patch(&app, patch).await?;
-        print(&format!("app {name}: rolling back to {}, until the next commit\n", short(target)))?;
+        print(&format!("app {name}: rolling back to {}, until {}\n", short(target), app.next_change()))?;
         note(report::MIGRATION_NOTE);
         self.wait_or_hint(&app.id, wait).await
     }

@@ -13,7 +13,7 @@ use crate::commands::Session;
 use crate::connection::ClusterArgs;
 use crate::manifest::{self, Manifest};
 use crate::output::{note, print, show};
-use crate::{secrets, webhook};
+use crate::{report, secrets, webhook};
 
 pub async fn run(args: &CreateArgs, cluster: &ClusterArgs) -> Result<()> {
     let Manifest { app, secrets, webhook_secret } = manifest::build(args, cluster.namespace.as_deref())?;
@@ -65,6 +65,9 @@ pub async fn run(args: &CreateArgs, cluster: &ClusterArgs) -> Result<()> {
             print(&format!("{lines}\n"))?
         }
         advice.iter().for_each(|text| note(text));
+    }
+    if args.promote_only && args.output.is_none() {
+        return print(&report::awaits_promotion(&id));
     }
     if args.output.is_some() || args.suspend { Ok(()) } else { session.wait_or_hint(&id, args.wait).await }
 }

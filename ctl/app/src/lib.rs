@@ -11,6 +11,7 @@ mod health;
 mod manifest;
 mod outage;
 mod output;
+mod promote;
 mod report;
 mod secrets;
 mod set;

@@ -79,6 +79,7 @@ fn source_fields(args: &CreateArgs) -> Value {
         "chart": args.chart.as_ref().map(chart),
         "ref": {"branch": args.branch, "tag": args.tag, "semver": args.semver},
         "interval": args.interval,
+        "promoteOnly": args.promote_only.then_some(true),
         "suspend": args.suspend.then_some(true),
         "serviceAccountName": args.service_account,
         "role": args.role,

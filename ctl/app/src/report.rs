@@ -20,6 +20,23 @@ pub fn obstacle(status: &Status) -> Option<&Condition> {
     ready(status).filter(|ready| Obstacle::parse(&ready.reason).is_some())
 }
 
+/// A line for a command that has left an App with nothing to deploy.
+pub fn awaits_promotion(id: &app::Id) -> String {
+    format!("It deploys nothing until you run: cox app promote SOURCE {id}\n")
+}
+
+/// What changes the App's revision, unless that is simply the next commit.
+fn next_change(app: &App, status: &Status) -> Option<String> {
+    let promotion = app.spec.promotion.as_ref().filter(|it| it.is_in_force(status.promotion.as_ref()));
+    let (id, name) = (&app.id, &app.id.name);
+    Some(match (app.spec.promote_only, status.held) {
+        (true, true) => format!("note: rolled back until the next `cox app promote SOURCE {id}`"),
+        (true, false) => format!("note: it deploys no push, and waits for `cox app promote SOURCE {id}`"),
+        (false, true) => format!("note: rolled back until the next commit, or `cox app retry {name}`"),
+        (false, false) => format!("note: the promotion from {} lasts until the next commit", promotion?.source()),
+    })
+}
+
 /// A line for each run, followed by what the runs do not show.
 pub fn status(app: &App, status: &Status, is_wide: bool) -> String {
     let row = |run: &Run| {
@@ -44,7 +61,7 @@ pub fn status(app: &App, status: &Status, is_wide: bool) -> String {
     let is_unexplained = |ready: &&Condition| {
         ready.status == app::status::ConditionStatus::False && newest.is_none_or(|run| run.failure.is_none())
     };
-    let problem = obstacle(status).or(ready(status).filter(is_unexplained));
+    let problem = obstacle(status).filter(|_| !app.awaits_promotion(status)).or(ready(status).filter(is_unexplained));
     let is_retried = |run: &&Run| run.failure.as_ref().is_some_and(|failure| failure.fault == Fault::Environment);
     let retried = newest.filter(|run| run.outcome == Outcome::Failed && !app.spec.suspend).filter(is_retried);
     let queued = status.conditions.iter().find(|condition| condition.reason == QUEUED);
@@ -56,7 +73,7 @@ pub fn status(app: &App, status: &Status, is_wide: bool) -> String {
         (problem.is_none() && newest.is_none()).then(|| "nothing has been deployed yet".to_owned()),
         app.is_deleted.then(|| "note: the App is being deleted".to_owned()),
         app.spec.suspend.then(|| format!("note: suspended until `cox app resume {}`", app.id.name)),
-        status.held.then(|| format!("note: rolled back until the next commit, or `cox app retry {}`", app.id.name)),
+        next_change(app, status),
         newest
             .filter(|run| run.outcome == Outcome::RolledBack && has_run_hooks(run))
             .map(|_| MIGRATION_NOTE.to_owned()),
@@ -140,7 +157,8 @@ fn times(run: &Run) -> String {
         Trigger::Rebuild => Some("its image was lost".to_owned()),
         _ => None,
     };
-    cause.into_iter().chain(times).collect::<Vec<String>>().join(", ")
+    let origin = run.promoted_from.as_ref().map(|source| format!("promoted from {source}"));
+    cause.into_iter().chain(origin).chain(times).collect::<Vec<String>>().join(", ")
 }
 
 /// A table of Apps. `healths` has their order.

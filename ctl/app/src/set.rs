@@ -24,7 +24,7 @@ use crate::args::SetArgs;
 use crate::commands::{Session, ensure_passed, spec_run};
 use crate::output::{note, print};
 use crate::secrets::{self, Purpose};
-use crate::{flags, manifest};
+use crate::{flags, manifest, report};
 
 /// On a Secret: the App's generation that is to name it. Until the App has that one, a command may be about to use it.
 const GENERATION_ANNOTATION: &str = "delivery.coxswain.io/for-generation";
@@ -42,6 +42,7 @@ pub async fn run(args: &SetArgs, session: &Session) -> Result<()> {
     let (name, flag) = (&args.name, &session.namespace_flag);
     let Change { before, after } = change(session, &Request::new(args)?).await?;
     let app = App::parse(&after);
+    let awaits_promotion = app.awaits_promotion(&object::status(&after));
     if before["spec"] == after["spec"] {
         print(&format!("app {name} unchanged\n"))?;
         // Repeating a command that failed must not look like a success.
@@ -51,13 +52,15 @@ pub async fn run(args: &SetArgs, session: &Session) -> Result<()> {
                 let hint = format!("to try these settings again, run `cox app retry {name}{flag}`");
                 return ensure_passed(run).map_err(|error| anyhow!("{error}\nhint: {hint}"));
             }
-            _ if args.no_wait || app.spec.suspend => return Ok(()),
+            _ if args.no_wait || app.spec.suspend || awaits_promotion => return Ok(()),
             _ => return ensure_passed(&session.follow_spec(name).await?),
         }
     }
     print(&format!("app {name} changed\n"))?;
     let result = if app.spec.suspend {
         print(&format!("It is suspended. To deploy the change: cox app resume {name}{flag}\n"))
+    } else if awaits_promotion {
+        print(&report::awaits_promotion(&app.id))
     } else if app.spec_hash == App::parse(&before).spec_hash {
         Ok(())
     } else if args.no_wait {

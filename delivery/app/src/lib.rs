@@ -1,6 +1,7 @@
 //! The App kind as data, and what the steps of a run pass to each other. No IO. See docs/internals/apps.md.
 
 pub mod checks;
+pub mod promotion;
 mod right;
 mod run;
 mod settings;

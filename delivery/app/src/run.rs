@@ -49,7 +49,7 @@ pub struct Release {
 }
 
 /// An image that was built for a release.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Image {
     /// The name in the source's manifests.
     pub name: String,
@@ -57,6 +57,12 @@ pub struct Image {
     pub reference: String,
     /// The digest of its config.
     pub id: String,
+    /// Version 0.5 recorded none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recipe: Option<crate::promotion::Recipe>,
+    /// The App from which it was promoted, as `NAMESPACE/NAME`. Such an image is never rebuilt.
+    #[serde(default, rename = "promotedFrom", skip_serializing_if = "Option::is_none")]
+    pub promoted_from: Option<String>,
 }
 
 /// Why a step failed.

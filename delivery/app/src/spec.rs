@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::checks::Checks;
+use crate::promotion::Promotion;
 
 /// `url` or `chart` is set. With both, the repository only supplies the chart's `values_files`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -78,6 +79,12 @@ pub struct Spec {
     /// Logins for base images and chart dependencies, of the type `kubernetes.io/dockerconfigjson`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pull: Option<SecretSource>,
+    /// The source is not polled and nothing is built, so only a promotion or a rollback changes the revision.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub promote_only: bool,
+    /// The release that `cox app promote` gave the App last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub promotion: Option<Promotion>,
 }
 
 /// A field whose content is in a Secret.

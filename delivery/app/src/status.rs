@@ -32,6 +32,8 @@ pub struct Status {
     pub last_attempted_spec: Option<String>,
     /// A user has rolled back, so `last_attempted_revision` is not deployed again.
     pub held: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub promotion: Option<crate::promotion::State>,
     /// The newest first.
     pub runs: Vec<Run>,
 }
@@ -84,6 +86,9 @@ pub struct Run {
     /// It rendered the same objects as an earlier good run, so it applied nothing and ran no hook.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unchanged: bool,
+    /// The App from which its release was promoted, as `NAMESPACE/NAME`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub promoted_from: Option<String>,
 }
 
 /// Why a run started.

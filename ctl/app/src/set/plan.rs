@@ -12,7 +12,7 @@ use crate::secrets::Purpose;
 use crate::variables;
 
 /// The values of `--unset`, and the fields that each removes.
-pub const RESETTABLE: [(&str, &[&str]); 29] = [
+pub const RESETTABLE: [(&str, &[&str]); 30] = [
     ("adopt", &["adopt"]),
     ("age-key-file", &["decryption"]),
     ("branch", &["ref"]),
@@ -30,6 +30,7 @@ pub const RESETTABLE: [(&str, &[&str]); 29] = [
     ("no-prune", &["prune"]),
     ("no-rollback", &["rollback"]),
     ("path", &["path"]),
+    ("promote-only", &["promoteOnly"]),
     ("pull-secret", &["pull"]),
     ("replicas", &["replicas"]),
     ("role", &["role"]),
@@ -78,6 +79,7 @@ impl Request {
         let own = json!({
             "ref": {"branch": args.branch, "tag": args.tag, "semver": args.semver},
             "interval": args.interval,
+            "promoteOnly": args.promote_only.then_some(true),
             "chart": {"version": args.chart_version, "secretRef": {"name": args.chart_secret}},
             "serviceAccountName": args.service_account,
             "role": args.role,
@@ -135,6 +137,12 @@ impl Request {
             *(if is_chart { &mut spec["chart"]["url"] } else { &mut spec["url"] }) = url.as_str().into();
         }
         merge(&mut spec, fields);
+        let follows = [&fields["ref"], &fields["interval"], &fields["chart"]["version"]];
+        ensure!(
+            spec["promoteOnly"].as_bool() != Some(true) || follows.iter().all(|field| field.is_null()),
+            "--branch, --tag, --semver, --chart-version and --interval do not apply to an App that changes only by \
+             promotion\nhint: to let it follow its source again, add --unset promote-only"
+        );
         refuse_for_chart(&spec)?;
         Ok(spec)
     }
@@ -281,6 +289,7 @@ mod tests {
             ("A=1", "chart: {name: a}", "do not apply to a chart"),
             ("--replicas 2", "chart: {name: a}", "do not apply to a chart"),
             ("--host a.example", "chart: {name: a}", "do not apply to a chart"),
+            ("--branch b", "promoteOnly: true", "add --unset promote-only"),
             ("--chart-version 2", "url: a", "created with --chart"),
         ] {
             let error = request(line).and_then(|request| request.apply_fields(&yaml(spec))).unwrap_err().to_string();

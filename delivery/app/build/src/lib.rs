@@ -1,6 +1,7 @@
 //! Tests, builds, shares and pushes the images of a checkout, on a node. See docs/internals/apps.md.
 
 mod pulled;
+mod reused;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 
 use app::Step;
 use app_source::node::{
-    Artifact, Built, Error, Job, Node, Pulled, ReadImage, Result, SharedBy, TEST_STAGE, Tree, describe_image,
+    Artifact, Built, Error, Job, Node, Pulled, ReadImage, Result, Reused, SharedBy, TEST_STAGE, Tree, describe_image,
     image_stages, is_test, report_built, split_path,
 };
 use app_source::{Index, Variant};
@@ -87,6 +88,16 @@ impl Node for Local {
         shared_by: SharedBy,
     ) -> LocalBoxFuture<'a, Result<Vec<Built>>> {
         Box::pin(all(job, &*self.0, tree, artifacts, shared_by))
+    }
+
+    fn reuse<'a>(
+        &'a self,
+        job: &'a Job,
+        artifact: &'a Artifact,
+        stages: &'a [dockerfile::ast::Stage],
+        image: &'a Reused,
+    ) -> LocalBoxFuture<'a, Result<Built>> {
+        Box::pin(reused::read(job, &*self.0, artifact, stages, image))
     }
 
     fn read_images<'a>(&'a self, job: &'a Job, images: &'a [Pulled]) -> LocalBoxFuture<'a, Vec<ReadImage>> {
@@ -267,22 +278,36 @@ impl Session<'_> {
         let notes = notes.map_err(|error| Error::environment(format!("share the image {name}: {error:#}")))?;
         notes.iter().for_each(|note| self.job.note(note));
         self.job.note(&format!("built {reference}"));
-        let config = self.store.raw_config(&id).map_err(|error| Error::environment(format!("read {id}: {error}")))?;
-        let config: json::Value = serde_json::from_slice(&config).unwrap_or_default();
-        let record = self.store.find(&id).map_err(|error| Error::environment(format!("read {id}: {error}")))?;
-        let record = record.map(|(_, record)| record);
-        let layers = record.as_ref().map(|record| self.store.layer_directories(record)).unwrap_or_default();
-        let (details, config) = (describe_image(&config, &layers), ImageConfig::of(&config));
-        report_built(Variant {
-            reference: reference.clone(),
-            id: id.clone(),
-            architecture: config.architecture().unwrap_or(architecture()).to_owned(),
-            size: record.map_or(0, |record| record.size),
-        });
-        push(self.job, self.node, &self.store, &reference, Content::Image(&id)).await?;
-        let bases = stages.iter().map(|stage| stage.base.clone()).collect();
-        Ok(Built { artifact: artifact.clone(), id, reference, bases, ports: ports(config, stages), config: details })
+        let (built, variant) = describe(&self.store, artifact, stages, reference, id)?;
+        report_built(variant);
+        push(self.job, self.node, &self.store, &built.reference, Content::Image(&built.id)).await?;
+        Ok(built)
     }
+}
+
+/// Reads what the render and the leader need to know of the stored image `id`.
+fn describe(
+    store: &Store,
+    artifact: &Artifact,
+    stages: &[dockerfile::ast::Stage],
+    reference: String,
+    id: String,
+) -> Result<(Built, Variant)> {
+    let config = store.raw_config(&id).map_err(|error| Error::environment(format!("read {id}: {error}")))?;
+    let config: json::Value = serde_json::from_slice(&config).unwrap_or_default();
+    let record = store.find(&id).map_err(|error| Error::environment(format!("read {id}: {error}")))?;
+    let record = record.map(|(_, record)| record);
+    let layers = record.as_ref().map(|record| store.layer_directories(record)).unwrap_or_default();
+    let (details, config) = (describe_image(&config, &layers), ImageConfig::of(&config));
+    let variant = Variant {
+        reference: reference.clone(),
+        id: id.clone(),
+        architecture: config.architecture().unwrap_or(architecture()).to_owned(),
+        size: record.map_or(0, |record| record.size),
+    };
+    let bases = stages.iter().map(|stage| stage.base.clone()).collect();
+    let ports = ports(config, stages);
+    Ok((Built { artifact: artifact.clone(), id, reference, bases, ports, config: details }, variant))
 }
 
 /// Pushes indexes whose images the nodes that built them have pushed.

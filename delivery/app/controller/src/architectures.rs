@@ -65,6 +65,12 @@ pub fn targets(nodes: &[Value], own: &str) -> Vec<Target> {
     targets
 }
 
+/// The name of a node that runs the images of Apps, but does not declare `feature`.
+pub fn lacking<'a>(nodes: &'a [Value], feature: &str) -> Option<&'a str> {
+    let node = nodes.iter().map(Node::of).find(|node| runs_app_images(*node) && !declares(*node, feature));
+    node.map(|node| node.metadata().name())
+}
+
 fn declares(node: Node<'_>, feature: &str) -> bool {
     node.status().declared_features().contains(feature)
 }

@@ -57,6 +57,10 @@ fn ready(status: &Status, app: &App, obstacles: Obstacles<'_>) -> State {
     if let Some(why) = obstacles.poll_error {
         return state(False, POLL_FAILED, why);
     }
+    if app.awaits_promotion(status) {
+        let message = format!("waiting for `cox app promote SOURCE {}`", app.id);
+        return state(Unknown, Obstacle::AwaitingPromotion.as_str(), message);
+    }
     let Some(newest) = status.runs.first() else { return state(Unknown, "Pending", "nothing has been deployed yet") };
     let is_rebuilding = newest.trigger == Trigger::Rebuild && newest.outcome != Outcome::Live;
     let run = source_run(status).filter(|_| !status.held && !is_rebuilding).unwrap_or(newest);
@@ -66,7 +70,8 @@ fn ready(status: &Status, app: &App, obstacles: Obstacles<'_>) -> State {
     }
     if state.status == True && status.held {
         let live = status.last_applied_revision.as_deref().unwrap_or(&run.revision);
-        let message = format!("rolled back to {} on request, until the next revision", short(live));
+        let next = if app.spec.promote_only { "promotion" } else { "revision" };
+        let message = format!("rolled back to {} on request, until the next {next}", short(live));
         return State { reason: "ManualRollback", message, ..state };
     }
     state

@@ -14,7 +14,7 @@ use views::Object;
 
 use crate::object::{self, App, FINALIZER, Leftover};
 use crate::shared::{Shared, describe};
-use crate::{account, install};
+use crate::{account, install, promotion};
 
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -87,7 +87,9 @@ async fn clean_up(shared: &Shared, client: &Client, app: &App) -> Result<()> {
     }
     drop(recovery);
     let _permit = shared.slot(&shared.slots.upkeeps, app).await;
-    app_retention::keep(&shared.client, &app.id, &app_rollout::images_in_use(client, &app.id).await?).await
+    let mut images = app_rollout::images_in_use(client, &app.id).await?;
+    images.extend(promotion::kept_images(app));
+    app_retention::keep(&shared.client, &app.id, &images).await
 }
 
 async fn lost_revision(shared: &Shared, client: &Client, app: &App) -> Result<Option<Revision>> {

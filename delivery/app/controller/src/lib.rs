@@ -10,6 +10,8 @@ mod jobs;
 mod leader;
 mod plan;
 mod progress;
+mod promoted;
+mod promotion;
 mod run;
 mod runs;
 #[cfg(test)]

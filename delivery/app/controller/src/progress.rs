@@ -66,6 +66,11 @@ impl Progress {
         self.changed.now();
     }
 
+    /// Records the App from which a stored release was promoted.
+    pub fn set_origin(&self, source: Option<&str>) {
+        self.state.lock().run.promoted_from = source.map(str::to_owned);
+    }
+
     /// Records that the run applies nothing, because an earlier one had the same objects.
     pub fn set_repeat(&self, repeat: &Repeat) {
         let mut state = self.state.lock();

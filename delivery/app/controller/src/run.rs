@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use app::promotion::Promotion;
 use app::status::{MAX_RUNS, Run, Trigger};
-use app::{Failure, Release, Revision, Spec, Step};
+use app::{Failure, Fault, Release, Revision, Spec, Step};
 use app_forge::status::{Report, State};
 use app_rollout::{Baseline, Context, Outcome, Repeat, Stored};
 use app_source::guards::{Guards, POD_CREATOR};
 use app_source::{Cluster, Input, Owner, Source};
 use client::{EventType, Objects};
+use futures::FutureExt as _;
 use kube::Client;
 use task::shares::Permit;
 use tokio::time::Instant;
@@ -19,6 +21,8 @@ use tokio_util::sync::CancellationToken;
 use crate::builds::OtherBuilds;
 use crate::object::App;
 use crate::progress::Progress;
+use crate::promoted::Reuse;
+use crate::promotion::{self, Images};
 use crate::shared::{Shared, describe, environment};
 use crate::slots::Slots;
 use crate::{account, install, logs, runs, settings, words};
@@ -35,6 +39,8 @@ pub struct Execution {
     pub shared: Arc<Shared>,
     pub app: Arc<App>,
     pub run: Run,
+    /// The one that is in force.
+    pub promotion: Option<Promotion>,
     pub progress: Arc<Progress>,
     pub cancel: CancellationToken,
 }
@@ -88,7 +94,7 @@ impl Execution {
     }
 
     async fn attempt(&self) -> Result<Outcome, Failure> {
-        let Self { shared, app, run, progress, cancel } = self;
+        let Self { shared, app, run, progress, cancel, .. } = self;
         let is_recovery = run.trigger == Trigger::Rollback || progress.last_step() > Step::Render;
         let slots = if is_recovery { &shared.slots.recoveries } else { &shared.slots.runs };
         let Some(_slot) = self.slot(slots).await else { return Ok(Outcome::Canceled) };
@@ -114,6 +120,7 @@ impl Execution {
         if run.trigger == Trigger::Rollback {
             let mut candidates = history.iter().skip(usize::from(run.revision.is_empty()));
             if let Some(found) = candidates.find(|stored| stored.matches(&run.revision)) {
+                progress.set_origin(promotion::origin(found));
                 progress.identify(&found.revision.id, &found.subject);
             }
             let revision = Some(run.revision.as_str()).filter(|revision| !revision.is_empty());
@@ -121,7 +128,7 @@ impl Execution {
         }
         let baseline = app_rollout::baseline(&client, &app.id, &app.spec).await;
         let baseline = baseline.map_err(|error| environment(Step::Apply, &error))?;
-        let Some(release) = self.prepare(&client, &baseline).await? else { return Ok(Outcome::Canceled) };
+        let Some(release) = self.prepare(&client, &baseline, &history).await? else { return Ok(Outcome::Canceled) };
         progress.identify(&run.revision, &release.subject);
         // Any other trigger asks for the run itself, or may have changed its checks.
         if run.trigger == Trigger::Revision
@@ -156,8 +163,33 @@ impl Execution {
     }
 
     /// `reader` acts as the App's account. `None` if the run was canceled before its turn.
-    async fn prepare(&self, reader: &Client, baseline: &Baseline) -> Result<Option<Release>, Failure> {
-        let Self { shared, app, run, progress, cancel } = self;
+    async fn prepare(
+        &self,
+        reader: &Client,
+        baseline: &Baseline,
+        history: &[Stored],
+    ) -> Result<Option<Release>, Failure> {
+        let Self { shared, app, run, promotion, progress, cancel } = self;
+        let reuse = Reuse { shared, app, progress };
+        let (revision, images) = match promotion::images(app, run, promotion.as_ref(), history) {
+            Images::Build => return self.build(reader, baseline).await,
+            Images::Promote(promotion) => (promotion.revision(), reuse.promote(promotion).boxed()),
+            Images::Keep(stored) => (stored.revision.clone(), reuse.keep(stored).boxed()),
+            Images::Obsolete => return Ok(None),
+            Images::Missing => {
+                let message = "the App changes only by promotion, and has no images for this revision";
+                return Err(Failure::new(Step::Fetch, Fault::Revision, message));
+            }
+        };
+        let Some(promoted) = cancel.run_until_cancelled(images).await.transpose()? else { return Ok(None) };
+        let Some(_slot) = self.slot(&shared.slots.fetches).await else { return Ok(None) };
+        let input = Input { promoted: Some(promoted), ..self.input(baseline).await? };
+        app_source::prepare(&input, &Source::Revision(revision), reader, &**progress, cancel).await.map(Some)
+    }
+
+    /// As [`Self::prepare`], for a revision whose images the App builds itself.
+    async fn build(&self, reader: &Client, baseline: &Baseline) -> Result<Option<Release>, Failure> {
+        let Self { shared, app, run, progress, cancel, .. } = self;
         let revision = Revision { id: run.revision.clone(), reference: run.reference.clone() };
         // Only the checkout shows whether there are images. With a free build slot, one pass serves both cases.
         let may_build = app.spec.chart.is_none() && app.spec.build != Some(false);

@@ -1,10 +1,11 @@
 //! Reads and updates the runs in an App's status. No IO.
 
+use app::promotion::Promotion;
 use app::status::{MAX_RUNS, Outcome, Run, Trigger};
 use app::{Failure, Fault, Revision, Right, Status};
 
 use crate::object::App;
-use crate::words;
+use crate::{promotion, words};
 
 /// The limit of a message in the status.
 pub const MESSAGE_BYTES: usize = 1024;
@@ -42,7 +43,12 @@ pub fn source_run(status: &Status) -> Option<&Run> {
 /// Records a new run, and drops the oldest if there are too many.
 pub fn start(status: &mut Status, app: &App, trigger: Trigger, revision: Revision, now: String) {
     let earlier = status.runs.iter().find(|run| run.revision == revision.id && !run.subject.is_empty());
+    let is_promoted = |promotion: &&Promotion| {
+        promotion.revision == revision.id && !matches!(trigger, Trigger::Rollback | Trigger::Rebuild)
+    };
+    let promoted_from = promotion::in_force(app, status).filter(is_promoted).map(|it| it.source().to_string());
     let run = Run {
+        promoted_from,
         number: status.runs.first().map_or(1, |run| run.number + 1),
         trigger,
         subject: earlier.map(|run| run.subject.clone()).unwrap_or_default(),

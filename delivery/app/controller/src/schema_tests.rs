@@ -32,15 +32,24 @@ fn the_schema_has_exactly_the_fields_of_the_types() {
         "ref": {}, "secretRef": {"name": ""}, "chart": secret, "artifacts": [{}], "push": secret, "decryption": {},
         "webhook": {}, "commitStatus": {}, "checks": {"scan": {}, "load": {}, "drill": {}},
         "variables": {"A": ""}, "secretVariables": {}, "replicas": {"web": 1}, "hosts": [{}],
-        "buildArgs": {"A": ""}, "buildSecrets": {}, "pull": {},
+        "buildArgs": {"A": ""}, "buildSecrets": {}, "pull": {}, "promoteOnly": true,
+        "promotion": {"images": [{"name": "", "reference": "", "id": "", "recipe": {}}]},
     });
     let spec: Spec = json::from_str(&spec.to_string()).unwrap();
     let failure = Failure::new(Step::Fetch, Fault::Revision, "");
     let failure = Some(Failure { missing_rights: vec![Right::default()], ..failure });
     let steps = vec![StepTime { step: Step::Fetch, milliseconds: None }];
-    let run = Run { failure, steps, warnings: vec![String::new()], unchanged: true, ..Run::default() };
+    let run = Run {
+        failure,
+        steps,
+        warnings: vec![String::new()],
+        unchanged: true,
+        promoted_from: Some(String::new()),
+        ..Run::default()
+    };
     let run = Run { canary: Some(String::new()), ..run };
-    let mut status = Status { runs: vec![run], ..Status::default() };
+    let promotion = Some(app::promotion::State { overrides: Some(String::new()), ..Default::default() });
+    let mut status = Status { runs: vec![run], promotion, ..Status::default() };
     conditions::update(&mut status, &Default::default(), Default::default(), "");
     let definition = objects().unwrap().pop().unwrap();
     assert_eq!(Object::of(&definition).metadata().name(), NAME);

@@ -24,7 +24,7 @@ use crate::progress::Progress;
 use crate::run::Execution;
 use crate::shared::{Shared, describe, environment};
 use crate::timing::{Timer, after, back_off};
-use crate::{runs, words};
+use crate::{promotion, runs, words};
 
 /// A new leader checks the images after this delay, when the nodes have had time to report.
 const FIRST_IMAGE_CHECK: Duration = Duration::from_secs(30);
@@ -272,7 +272,12 @@ impl Worker {
 
     fn start_poll(&mut self, now: Instant) {
         let app = &self.app;
-        if app.spec.suspend || app.is_deleted || app.invalid.is_some() || self.shared.config.is_disabled {
+        if app.spec.suspend
+            || app.spec.promote_only
+            || app.is_deleted
+            || app.invalid.is_some()
+            || self.shared.config.is_disabled
+        {
             (self.head, self.poll_task, self.poll_error) = (None, None, None);
         } else if self.poll_task.is_none() && self.poll.is_due(now) {
             self.poll.at = None;
@@ -309,6 +314,7 @@ impl Worker {
             progress.copy_to(run);
         }
         loop {
+            promotion::update(&mut self.status, &self.app, self.head.as_ref());
             match self.decide(now) {
                 Action::Wait => break,
                 Action::Start(trigger, revision) => self.start_run(trigger, revision),
@@ -346,7 +352,7 @@ impl Worker {
             app: &self.app,
             status: &self.status,
             activity,
-            head: self.head.as_ref(),
+            head: promotion::head(&self.app, &self.status, self.head.as_ref()).as_ref(),
             lost: self.lost.as_ref(),
             is_disabled: self.shared.config.is_disabled,
             is_retry_due: self.retry.at.is_none_or(|at| at <= now),
@@ -399,7 +405,14 @@ impl Worker {
 
     fn start_run(&mut self, trigger: Trigger, revision: Revision) {
         let short = words::short(&revision.id);
+        let promoted = promotion::in_force(&self.app, &self.status).filter(|it| it.revision == revision.id);
         let message = match trigger {
+            Trigger::Revision | Trigger::Spec if let Some(promotion) = promoted => {
+                format!("deploying {short}, promoted from {}", promotion.source())
+            }
+            Trigger::Rebuild if promoted.is_some() || self.app.spec.promote_only => {
+                format!("no node has an image of {short}")
+            }
             Trigger::Revision => format!("deploying {short}"),
             Trigger::Spec => format!("deploying {short} with the changed spec"),
             Trigger::Retry => format!("deploying {short} again, on request"),
@@ -422,8 +435,15 @@ impl Worker {
         let run = self.status.runs.first().cloned().unwrap_or_default();
         let (progress, cancel) = (Arc::new(Progress::new(run.clone(), self.wake.clone())), CancellationToken::new());
         self.job = Job::Run { progress: Arc::clone(&progress), cancel: cancel.clone() };
-        let execution =
-            Execution { shared: Arc::clone(&self.shared), app: Arc::clone(&self.app), run, progress, cancel };
+        let promotion = promotion::in_force(&self.app, &self.status).cloned();
+        let execution = Execution {
+            shared: Arc::clone(&self.shared),
+            app: Arc::clone(&self.app),
+            run,
+            promotion,
+            progress,
+            cancel,
+        };
         self.job_task = Some(self.wake.spawn(async { Done::Run(execution.execute().await) }));
     }
 

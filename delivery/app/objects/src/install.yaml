@@ -238,6 +238,52 @@ spec:
                     description: A Secret of the type kubernetes.io/dockerconfigjson.
                     required: [name]
                     properties: *secret
+              promoteOnly:
+                type: boolean
+                description: The App polls and builds nothing, and gets its revisions from cox app promote.
+              promotion:
+                type: object
+                description: Written by cox app promote. A revision of another App, and the images to deploy it with.
+                required: [namespace, name, revision]
+                properties:
+                  namespace: &label
+                    type: string
+                    maxLength: 63
+                    pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'
+                    description: The other App's namespace. The author needs the right to create Pods there.
+                  name:
+                    <<: *label
+                    description: The other App's name.
+                  revision:
+                    type: string
+                    maxLength: 256
+                    pattern: '^[0-9A-Za-z][-+._@0-9A-Za-z]*$'
+                    description: A commit's whole hash, or a chart's version.
+                  reference: {type: string, maxLength: 512, description: Such as refs/heads/main.}
+                  requestedAt: {type: string, maxLength: 64, description: A new value repeats the promotion.}
+                  images:
+                    type: array
+                    maxItems: 32
+                    description: The images that the other App has for the revision.
+                    items:
+                      type: object
+                      required: [name, reference, id]
+                      properties:
+                        name: {type: string, maxLength: 255, description: The name in the manifests.}
+                        reference: {type: string, maxLength: 512, description: The name in the other App's Pods.}
+                        id: {type: string, maxLength: 128, description: The image's ID on one architecture.}
+                        recipe:
+                          type: object
+                          description: What the image was built from.
+                          properties:
+                            dockerfile: {type: string, maxLength: 4096}
+                            context: {type: string, maxLength: 4096}
+                            target: {type: string, maxLength: 255}
+                            args:
+                              type: object
+                              maxProperties: 1024
+                              description: A checksum of each build argument.
+                              additionalProperties: {type: string, maxLength: 64}
               decryption:
                 type: object
                 description: Decrypts files that SOPS has encrypted.
@@ -343,6 +389,13 @@ spec:
               lastHandledRetry: {type: string, description: The last request for a retry that was handled.}
               lastHandledRollback: {type: string, description: The last request for a rollback that was handled.}
               held: {type: boolean, description: A rollback on request stays until the next revision.}
+              promotion:
+                type: object
+                description: The state of spec.promotion.
+                properties:
+                  request: {type: string, description: Its revision and requestedAt.}
+                  overrides: {type: string, description: The newest revision of the App's own source.}
+                  ended: {type: boolean, description: A newer revision or a rollback has replaced it.}
               runs:
                 type: array
                 maxItems: 10
@@ -392,6 +445,7 @@ spec:
                     canary:
                       type: string
                       description: The state of the new replicas that are tried first, with their counts.
+                    promotedFrom: {type: string, description: The App from which the release was promoted.}
                     unchanged:
                       type: boolean
                       description: It rendered the same objects as an earlier good run, so it applied nothing.

@@ -20,13 +20,14 @@ pub const QUEUED: &str = "Queued";
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
 const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(30 * 24 * 3600);
 /// Changing one of these fields deploys nothing.
-const UNHASHED: [&str; 6] = ["commitStatus", "deletionPolicy", "interval", "secretRef", "suspend", "webhook"];
+const UNHASHED: [&str; 7] =
+    ["commitStatus", "deletionPolicy", "interval", "promoteOnly", "secretRef", "suspend", "webhook"];
 /// The values that `spec.defaults` could have up to version 0.5. The API server no longer returns that field.
 const FORMER_DEFAULTS: [&str; 3] = ["v0.2", "v0.3", "v0.4"];
 
 views::names! {
     /// The reasons of the condition `Ready` that keep an App from starting a run.
-    pub enum Obstacle { Disabled, InvalidSpec, PollFailed }
+    pub enum Obstacle { AwaitingPromotion, Disabled, InvalidSpec, PollFailed }
 
     /// The reasons of the events that report what a deleted App has left, on purpose or after a failure.
     pub enum Leftover { Kept, Abandoned }
@@ -109,6 +110,18 @@ impl App {
         let request =
             self.rollback_request.as_deref().filter(|_| self.rollback_request != status.last_handled_rollback);
         request.and_then(|request| request.split('@').next())
+    }
+
+    /// Whether the App has nothing to deploy before its first promotion.
+    pub fn awaits_promotion(&self, status: &Status) -> bool {
+        let has_ended = status.promotion.as_ref().filter(|state| state.ended).map(|state| &state.request);
+        let is_promoted = self.spec.promotion.as_ref().is_some_and(|it| has_ended != Some(&it.request()));
+        self.spec.promote_only && !is_promoted && status.last_applied_revision.is_none()
+    }
+
+    /// What ends a rollback, for messages.
+    pub fn next_change(&self) -> &'static str {
+        if self.spec.promote_only { "the next promotion" } else { "the next commit" }
     }
 
     /// Whether deleting the App leaves its objects in place.

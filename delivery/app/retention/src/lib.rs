@@ -19,6 +19,7 @@ use views::meta::v1::ObjectMeta;
 
 const SHARED_IMAGES: &str = "/apis/coxswain.io/v1/sharedimages";
 const TIMEOUT: Duration = Duration::from_secs(15);
+const COPY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const CONCURRENT_NODES: usize = 8;
 
 views::view! {
@@ -115,6 +116,32 @@ async fn is_supplied(client: &Objects, image: SharedImage<'_>, mut nodes: Vec<No
     result
 }
 
+/// The `spec` of each SharedImage that keeps this image for its namespace: one for each architecture. There are none
+/// if the image was released, or belongs to a deleted namespace.
+///
+/// # Errors
+/// The Namespace or the SharedImages cannot be read.
+pub async fn variants(client: &Objects, reference: &str) -> Result<Vec<Value>> {
+    let Some(owner) = app_image::owner(reference) else { return Ok(Vec::new()) };
+    let found = client.get_opt(&objects::path("v1", None, "namespaces", owner.namespace)).await;
+    let found = found.with_context(|| format!("read the Namespace {}", owner.namespace))?;
+    let Some(namespace) = found else { return Ok(Vec::new()) };
+    let owned = owned_images(client, Namespace::of(&namespace).metadata().uid()).await?;
+    let specs = owned.iter().map(|object| SharedImage::of(object).spec());
+    Ok(specs.filter(|spec| spec.tag() == reference).map(|spec| spec.json().clone()).collect())
+}
+
+/// Has `node` fetch the image of the SharedImage `name`, unless it has it.
+///
+/// # Errors
+/// The node cannot be reached, has no space, or finds no other node with the image.
+pub async fn copy(client: &Objects, name: &str, node: &str) -> Result<()> {
+    let node_path = objects::path("v1", None, "nodes", node);
+    let path = format!("{node_path}/proxy/{}/{}", client::image_copies::PATH, encode(name));
+    let copied = client.with_timeout(COPY_TIMEOUT).bytes(Method::POST, &path, Body::Empty).await;
+    copied.map(drop).with_context(|| format!("copy the image to node {node}"))
+}
+
 /// The UID of a namespace, to which the images of its Apps belong.
 ///
 /// # Errors
@@ -164,7 +191,7 @@ mod tests {
     fn only_the_apps_own_unlisted_images_are_released() {
         let id = Id { namespace: "team".to_owned(), name: "shop".to_owned() };
         let reference = app_image::reference("team", "shop", "web", "1");
-        let kept = [Image { name: "web".to_owned(), reference: reference.clone(), id: "1".to_owned() }];
+        let kept = [Image { name: "web".to_owned(), reference: reference.clone(), ..Image::default() }];
         for (tag, expected) in [
             (reference, false),
             (app_image::reference("team", "shop", "web", "2"), true),

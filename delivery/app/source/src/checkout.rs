@@ -11,7 +11,7 @@ use crate::compose::{self, Compose};
 use crate::error::{Error, Result};
 use crate::job::Job;
 use crate::tree::Tree;
-use crate::{certainty, generate, images, inspect, render, tools, variables};
+use crate::{certainty, generate, images, inspect, promoted, render, tools, variables};
 
 /// What a checkout deploys.
 pub struct Plan {
@@ -65,9 +65,12 @@ impl Plan {
         scratch: &Path,
         mode: Mode,
     ) -> Result<Release> {
-        let mut built: Vec<Built> = match mode {
-            Mode::Build => build::all(job, tree, &self.artifacts, SharedBy::ThisNode).await?,
-            Mode::Preview => self.artifacts.iter().map(|it| inspect::unbuilt(job, tree, it)).collect::<Result<_>>()?,
+        let mut built: Vec<Built> = match (mode, &job.input.promoted) {
+            (Mode::Build, None) => build::all(job, tree, &self.artifacts, SharedBy::ThisNode).await?,
+            (Mode::Build, Some(images)) => promoted::all(job, tree, &self.artifacts, images).await?,
+            (Mode::Preview, _) => {
+                self.artifacts.iter().map(|it| inspect::unbuilt(job, tree, it)).collect::<Result<_>>()?
+            }
         };
         // Files are decrypted only now, so that no image can contain them.
         job.start(Step::Render);
@@ -101,11 +104,12 @@ impl Plan {
             match (name, built.artifact.image.as_deref()) {
                 (Some(name), _) => {
                     job.note(&format!("image {name} is {}", built.reference));
-                    images.push(app::Image { name, reference: built.reference.clone(), id: built.id.clone() });
+                    images.push(promoted::record(job, name, built)?);
                 }
                 (None, image) => job.note(&format!("warning: no manifest uses {}", image.unwrap_or_default())),
             }
         }
+        promoted::ensure_used(job, &images)?;
         job.note(&format!("rendered {} objects", objects.len()));
         Ok(Release { objects, images, ..Release::default() })
     }

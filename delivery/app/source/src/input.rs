@@ -67,6 +67,9 @@ pub struct Input {
     /// Empty in a poll, and on a machine that is no node.
     #[serde(default)]
     pub guards: crate::guards::Guards,
+    /// If set, nothing is tested or built.
+    #[serde(default)]
+    pub promoted: Option<crate::Promoted>,
 }
 
 impl Input {

@@ -14,6 +14,7 @@ pub use crate::compose::{ReadImage, Unread};
 pub use crate::error::{Error, Result};
 pub use crate::inspect::{built as describe_image, pulled as describe_pulled_image};
 pub use crate::job::Job;
+pub use crate::promoted::Reused;
 use crate::protocol::{Message, send};
 pub use crate::tree::{Tree, split as split_path};
 use crate::{Index, Variant};
@@ -33,6 +34,14 @@ pub trait Node {
         artifacts: &'a [Artifact],
         shared_by: SharedBy,
     ) -> LocalBoxFuture<'a, Result<Vec<Built>>>;
+    /// Describes and pushes a promoted image, as if it had been built from these stages of `artifact`.
+    fn reuse<'a>(
+        &'a self,
+        job: &'a Job,
+        artifact: &'a Artifact,
+        stages: &'a [dockerfile::ast::Stage],
+        image: &'a Reused,
+    ) -> LocalBoxFuture<'a, Result<Built>>;
     /// Reads the configuration of images that Pods will pull. There is a result for each, in their order.
     fn read_images<'a>(&'a self, job: &'a Job, images: &'a [Pulled]) -> LocalBoxFuture<'a, Vec<ReadImage>>;
     /// Has the kernel kill this process if it needs more memory, until the result is dropped.

@@ -94,6 +94,12 @@ impl Url {
     }
 }
 
+/// The host and path of an address, which its other transports share. Text that is no address stays as it is.
+pub fn location(text: &str) -> String {
+    let Ok(url) = Url::parse(text) else { return util::redact::url(text).into_owned() };
+    format!("{}/{}", url.host, url.text[url.path_start..].trim_matches('/').trim_end_matches(".git"))
+}
+
 /// A user or host name that no program can take for an option.
 fn is_word(text: &str) -> bool {
     !text.is_empty() && !text.starts_with('-') && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
