@@ -43,6 +43,7 @@ fn three_servers_and_two_agents_are_created_and_shrink_safely() {
     }
     assert!(output.contains("HTTPS_PROXY") && !output.contains("so WireGuard"), "{output}");
     hosts.sh(2, "sudo cox --version").unwrap();
+    assert_in_order(&output, &["need kustomize, which is not on ", &ip(3), "; `cox cluster apply --kustomize`"]);
     let file = read(hosts, "cluster.yaml");
     assert_in_order(&file, &["\nid: ", "servers:", &format!("ubuntu@{}", ip(3)), "agents:", &ip(5), API_ADDRESS]);
     assert!(file.lines().count() < 15, "{file}");
@@ -66,8 +67,26 @@ fn three_servers_and_two_agents_are_created_and_shrink_safely() {
     });
     assert!(read(hosts, ".kube/config") == kubeconfig && read(hosts, "cluster.yaml") == file);
 
+    kustomize_is_for_servers_that_lack_it(hosts);
     removal::of_an_agent(hosts);
     removal::of_servers(hosts);
+}
+
+/// The workstation's curl is a stand-in, whose download is not the pinned release.
+fn kustomize_is_for_servers_that_lack_it(hosts: &Hosts) {
+    let program = |number: usize, name: &str, output: &str| {
+        let path = format!("/usr/local/bin/{name}");
+        hosts.sh(number, &format!(r"printf '#!/bin/sh\necho {output}' >{path}; chmod 755 {path}")).unwrap();
+    };
+    program(1, "kustomize", "v99.0.0");
+    program(2, "kustomize", "v5.0.0");
+    program(hosts.workstation(), "curl", "forged");
+    assert_eq!(testkit::net::run(hosts.as_user("sh").unwrap().args(["-c", "curl"])).unwrap().trim(), "forged");
+    let output = unchanged(hosts, &[1, 2, 3], || fails(hosts, "apply --kustomize", &["has the wrong checksum"]));
+    let planned: Vec<bool> =
+        (1..=5).map(|number| output.contains(&format!("{}: install kustomize", ip(number)))).collect();
+    assert_eq!(planned, [false, true, true, false, false]);
+    hosts.sh(hosts.workstation(), "rm /usr/local/bin/curl").unwrap();
 }
 
 #[test]

@@ -22,7 +22,7 @@ use crate::progress::{self, Warnings, confirm, say, warn};
 use crate::remove::Removal;
 use crate::ssh::{Login, Ssh};
 use crate::state::{self, Cluster, Record};
-use crate::{applied, backup_key, drain, health, kubeconfig, leave_out, service, settings, upgrade};
+use crate::{applied, backup_key, drain, health, kubeconfig, kustomize, leave_out, service, settings, upgrade};
 
 /// Adds to an error from before the first change that there was none.
 pub fn unchanged(error: anyhow::Error) -> anyhow::Error {
@@ -70,6 +70,8 @@ pub struct Plan {
     removals: Vec<Removal>,
     /// The listed nodes that an interrupted removal has left cordoned.
     cordoned: Vec<String>,
+    /// The indexes of the servers on which `--kustomize` installs it, or else of those for which that is offered.
+    kustomize: Vec<usize>,
     /// The index of a server that responds, or of the one that creates the cluster.
     server: usize,
     /// No server responds, so the plan only starts them. Another plan follows.
@@ -184,7 +186,8 @@ impl<'a> Run<'a> {
             |name: &String| cluster.and_then(|it| it.nodes.get(name)).is_some_and(|it| it.is_left_cordoned);
         let cordoned = steps.iter().filter(|step| !step.is_new()).map(|step| step.node_name.clone());
         let cordoned = cordoned.filter(is_cordoned).collect();
-        let mut plan = Plan { steps, staged: Vec::new(), upgrade, removals: Vec::new(), cordoned, server, is_partial };
+        let (staged, removals, kustomize) = (Vec::new(), Vec::new(), self.lacking_kustomize(&steps)?);
+        let mut plan = Plan { steps, staged, upgrade, removals, cordoned, kustomize, server, is_partial };
         let mut addresses: Vec<Option<IpAddr>> = self.hosts.iter().map(|host| host.facts.node_ip).collect();
         if !is_partial && plan.steps.iter().any(Step::needs_check) {
             plan.staged = self.staged.clone().map_or_else(|| self.stage(&plan.steps), Ok)?;
@@ -201,11 +204,54 @@ impl<'a> Run<'a> {
         if restarts_server && cluster.is_some_and(Cluster::needs_every_running_server) {
             warn("the cluster has no spare server, so its API pauses while one restarts; containers keep running");
         }
-        match &self.lines(&plan)[..] {
+        let installs = plan.kustomize.iter().filter(|_| self.options.kustomize);
+        let mut lines = self.lines(&plan);
+        lines.extend(installs.map(|index| format!("{}: install kustomize {}", self.hosts[*index], kustomize::VERSION)));
+        match &lines[..] {
             [] => say("nothing to change"),
             lines => say(&format!("Plan:\n  {}", lines.join("\n  "))),
         }
         Ok(plan)
+    }
+
+    /// Without `--kustomize`, only a run that adds a server looks for it, so that users are not asked again and again.
+    fn lacking_kustomize(&self, steps: &[Step]) -> Result<Vec<usize>> {
+        let is_server = |step: &Step| step.mode != Mode::Agent;
+        if !self.options.kustomize && !steps.iter().any(|step| is_server(step) && step.is_new()) {
+            return Ok(Vec::new());
+        }
+        let lacking = each(self.select(steps, is_server), |Indexed { index, host }| {
+            Ok(match kustomize::inspect(host)? {
+                kustomize::Found::Missing => Some(index),
+                kustomize::Found::Older => self.options.kustomize.then_some(index),
+                kustomize::Found::Current => None,
+            })
+        })?;
+        Ok(lacking.into_iter().flatten().collect())
+    }
+
+    fn offer_kustomize(&self, plan: &Plan) -> Result<()> {
+        let hosts: Vec<&Host> = plan.kustomize.iter().map(|index| &self.hosts[*index]).collect();
+        if hosts.is_empty() {
+            return Ok(());
+        }
+        let names = hosts.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        let need = format!("Apps with a kustomization need kustomize, which is not on {names}");
+        let question = format!("{need}.\nDownload kustomize {} from GitHub, and install it?", kustomize::VERSION);
+        if self.options.kustomize || (self.may_ask() && confirm(&question, io::stdin().lock())) {
+            return kustomize::install(&hosts).map_err(|error| {
+                anyhow!(
+                    "the cluster runs, but installing kustomize failed: {error:#}\nhint: `cox cluster apply \
+                     --kustomize` tries again"
+                )
+            });
+        }
+        say(&format!("note: {need}; `cox cluster apply --kustomize` installs it"));
+        Ok(())
+    }
+
+    fn may_ask(&self) -> bool {
+        !self.options.yes && io::stdin().is_terminal() && io::stdout().is_terminal()
     }
 
     /// `ips` are the node addresses that the hosts will have.
@@ -319,7 +365,7 @@ impl<'a> Run<'a> {
 
     /// On a terminal, asks before the plan removes a node or a setting, or replaces a binary.
     fn require_consent(&self, plan: &Plan) -> Result<()> {
-        if self.options.yes || !io::stdin().is_terminal() || !io::stdout().is_terminal() {
+        if !self.may_ask() {
             return Ok(());
         }
         let nodes = plan.removals.iter().map(|removal| removal.name.clone());
@@ -388,7 +434,10 @@ impl<'a> Run<'a> {
         };
         let servers: Vec<&Host> = self.hosts.iter().filter(|host| host.is_server()).collect();
         kubeconfig::merge(&servers, &options).context("the cluster runs, but its kubeconfig was not merged")?;
-        servers.into_iter().try_for_each(backup_key::save).context("the cluster runs, but its backup key was not saved")
+        let saved = servers.into_iter().try_for_each(backup_key::save);
+        saved.context("the cluster runs, but its backup key was not saved")?;
+        // Last, so that nothing else waits for the answer or depends on the download.
+        self.offer_kustomize(&plan)
     }
 
     fn change(&mut self, plan: &mut Plan) -> Result<()> {

@@ -63,6 +63,10 @@ pub struct ApplyOptions {
     /// Kubeconfig to add the cluster to [default: as for `cox kubeconfig merge`]
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
+    /// Download kustomize, which Apps with a kustomization need, and install it on the servers that have none or an
+    /// older one
+    #[arg(long)]
+    pub kustomize: bool,
     /// Do not ask on a terminal before removing a node or a setting, or replacing binaries
     #[arg(short, long)]
     pub yes: bool,

@@ -20,6 +20,7 @@ mod images;
 mod import;
 mod kept_data;
 mod kubeconfig;
+mod kustomize;
 mod leave_out;
 mod package;
 mod plan;
