@@ -350,6 +350,8 @@ export interface AppRun {
   retries?: number;
   unchanged?: boolean;
   warnings?: string[];
+  /** How the first new replica does beside the old ones. */
+  canary?: string;
   outcome: string;
   startedAt: string;
   steps?: { step: string; milliseconds?: number | null }[];

@@ -120,6 +120,22 @@ fn assert_has(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is not in:\n{text}");
 }
 
+/// Programs that only print an old version stand in for the tools.
+fn old_tools_are_reported_before_the_build(lab: &Lab) {
+    let script = r"mkdir bin old; cd old
+        for tool in helm kustomize; do printf '#!/bin/sh\necho v3.2.0' >../bin/$tool; chmod 755 ../bin/$tool; done
+        printf 'FROM shell:dev AS test\nRUN false\nFROM shell:dev' >Dockerfile
+        echo 'helmCharts: [{name: a}]' >kustomization.yaml";
+    let home = lab.cluster.home();
+    run(Command::new("sh").args(["-ec", script]).current_dir(home)).unwrap();
+    let mut deploy = lab.command("");
+    deploy.current_dir(home.join("old")).env("PATH", testkit::tools::search_path(&[&home.join("bin")]));
+    let error = format!("{:#}", run(&mut deploy).unwrap_err());
+    for part in ["kustomize 3.2 on ", "is older than 5.3; run `cox cluster apply --kustomize`", "helm 3.2 on "] {
+        assert_has(&error, part);
+    }
+}
+
 #[test]
 #[ignore = "needs root, 1 node, git"]
 fn bad_versions_are_rolled_back_and_lose_no_request() {
@@ -210,6 +226,7 @@ fn a_version_that_passes_its_probe_and_fails_requests_reaches_one_replica(lab: &
 #[ignore = "needs root, 1 node, git"]
 fn a_built_stateful_set_is_deployed_restored_and_deleted() {
     let lab = Lab::start();
+    old_tools_are_reported_before_the_build(&lab);
     let cluster = &lab.cluster;
     lab.write("k8s/db.yaml", DATABASE);
     lab.write("Dockerfile", "FROM shell:dev\nRUN touch /ready\n");

@@ -250,6 +250,10 @@ fn the_dashboard_operates_the_app(lab: &Lab, repository: &git::Repository, good:
         is_closed(),
         has("silenced"),
     ]);
+    // The silence of one commit's alert does not cover the next commit.
+    let next = repository.push("bad again", &[("app.yaml", "kind: {")]).unwrap();
+    lab.kubectl("annotate --overwrite app shop reconcile.fluxcd.io/requestedAt=next");
+    lab.received(&["/alerts", "AppUnhealthy", &format!("{}/render", &next[..7])]);
     assert_has(&lab.cox("alerts list"), "SILENCE");
     follow(&[press("End…"), press("End silence"), is_closed()]);
     assert!(!lab.cox("alerts list").contains("SILENCE"));
@@ -276,6 +280,17 @@ fn the_dashboard_operates_the_app(lab: &Lab, repository: &git::Repository, good:
     follow(&[is_closed(), press("Suspend"), press("Suspend"), is_closed(), has("Suspended")]);
     assert_eq!(lab.kubectl("get app shop -o jsonpath={.spec.suspend}").trim(), "true");
     follow(&[press("Resume"), press("Resume"), is_closed(), has("Retry")]);
+    // This App has no Pods, so both tabs get a made-up run with a canary.
+    let draw = "const object = {metadata: {}, status: {runs: [{number: 9, revision: 'a', canary: '<i>0 of 9</i>'}]}};
+        const subject = {key: {kind: 'App', namespace: 'default', name: 'shop'}, object, onChange: (draw) => draw()};
+        const load = (file) => import(new URL(file, document.querySelector('script[type=module]').src));
+        Promise.all([load('views/apps.js'), load('views/summary.js')]).then(([{runsTab}, {summaryTab}]) => {
+            window.tabs = [runsTab, summaryTab].map((tab) => tab(subject, AbortSignal.abort()));
+        });";
+    follow(&[
+        format!("{{ {draw} }} true"),
+        "window.tabs?.every((tab) => tab.textContent.includes('<i>0 of 9</i>'))".to_owned(),
+    ]);
     assert_eq!(browser.errors, Vec::<Value>::new());
 }
 

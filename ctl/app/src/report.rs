@@ -56,6 +56,10 @@ pub fn status(app: &App, status: &Status, is_wide: bool) -> String {
     let header = is_wide.then(|| cells(&["RUN", "REVISION", "OUTCOME", "STARTED", "SUBJECT", "DETAIL"]));
     let mut text = table(header.into_iter().chain(status.runs.iter().map(row)).collect());
     let newest = status.runs.first();
+    if let Some(canary) = newest.and_then(|run| run.canary.as_deref()) {
+        let end_of_row = text.split_inclusive('\n').take(1 + usize::from(is_wide)).map(str::len).sum();
+        text.insert_str(end_of_row, &format!("  {}\n", escape_line(canary)));
+    }
     let has_run_hooks = |run: &Run| run.steps.iter().any(|time| matches!(time.step, Step::PreHooks | Step::PostHooks));
     // After a force push to a bad revision, the newest run does not show why the App is not ready.
     let is_unexplained = |ready: &&Condition| {
@@ -238,6 +242,17 @@ mod tests {
                         a     unknown          a is deployed\n";
         assert_eq!(list(&apps, &[down.clone(), AppHealth::default()], false), expected);
         assert_eq!(health(&down, "cox why"), "health: broken: no\\nPod; see `cox why`\n");
+    }
+
+    #[test]
+    fn only_the_newest_run_shows_its_canary() {
+        let runs = json!([
+            {"revision": "b", "outcome": "Running", "steps": [{"step": "rollout"}], "canary": "0 of 9\nfailed"},
+            {"revision": "a", "outcome": "Live", "canary": "earlier"},
+        ]);
+        assert_eq!(text(json!({"runs": runs.clone()})), "b  running  rollout\n  0 of 9\\nfailed\na  live\n");
+        let wide = status(&App::default(), &app_objects::object::status(&json!({"status": {"runs": runs}})), true);
+        assert_eq!(wide.lines().nth(2), Some("  0 of 9\\nfailed"));
     }
 
     #[test]

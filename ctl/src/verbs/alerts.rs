@@ -99,7 +99,9 @@ pub(super) async fn silence(args: &Args) -> Result<()> {
     let covered = alerts.iter().filter(|alert| target.covers(&alert.object, &alert.fingerprint)).count();
     let id = manage::silence(&session.client, &target, duration, comment).await?;
     let (duration, plural) = (util::duration::display(duration), if covered == 1 { "" } else { "s" });
-    output::line(format!("silence {id} added: {target}, for {duration}; it covers {covered} current alert{plural}"))
+    let later = if matches!(target, Target::Fingerprint(_)) { "" } else { ", and all later ones" };
+    let covers = format!("it covers {covered} current alert{plural}{later}");
+    output::line(format!("silence {id} added: {target}, for {duration}; {covers}"))
 }
 
 async fn silence_target(args: &Args, session: &Session) -> Result<Target> {

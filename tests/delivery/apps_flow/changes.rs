@@ -92,4 +92,34 @@ fn a_helm_release_is_adopted_and_changed_without_harm() {
     assert_eq!([&status["lastAppliedRevision"], &super::ready(&status)["reason"]], [&first, "ManualRollback"]);
     assert_eq!(get("deployment/web")["spec"]["strategy"]["type"], "RollingUpdate");
     assert_eq!(get("configmap/migrated"), migrated);
+    the_list_follows_the_apps_health(&site);
+}
+
+/// The App is suspended, so that it undoes nothing.
+fn the_list_follows_the_apps_health(site: &Site) {
+    let cox = |line: &str| site.cox(&Vec::from_iter(line.split(' ')));
+    let wait = |line: &str, health: &str| {
+        let listed = testkit::wait_for(health, testkit::kubectl::PATIENCE, || {
+            let list = run(&mut site.command(&Vec::from_iter(line.split(' '))))?;
+            anyhow::ensure!(list.contains(&format!("  {health}  ")), "{list}");
+            Ok(Some(list))
+        });
+        listed.unwrap()
+    };
+    wait("app list -A", "healthy");
+    cox("create role apps --verb=list --resource=apps.delivery.coxswain.io");
+    cox("create serviceaccount guest");
+    cox("create rolebinding apps --role=apps --serviceaccount=default:guest");
+    let mut config: Value = serde_json::from_str(&cox("config view --raw --minify -o json")).unwrap();
+    config["users"][0]["user"] = serde_json::json!({"token": cox("create token guest").trim()});
+    std::fs::write(site.file("guest"), config.to_string()).unwrap();
+    cox("app suspend shop");
+    site.wait_status("the suspension", |status| status["conditions"][1]["reason"] == "Suspended");
+    wait(&format!("app list --kubeconfig {}", site.file("guest")), "unknown");
+    cox("scale deployment/web --replicas=0");
+    wait("app list", "stopped");
+    cox("set image deployment/web *=INVALID");
+    cox("scale deployment/web --replicas=1");
+    assert_has(&wait("app list", "broken"), &["Deployment web: 0 of 1 Pod is ready"]);
+    assert_has(&cox("app status shop"), &["health: broken: Deployment web", "cox why app/shop"]);
 }

@@ -47,8 +47,8 @@ fn an_app_is_created_rolled_back_suspended_and_deleted() {
     site.cox_fails(&["app", "create", "shop", "--repo", url], "already exists");
     site.cox_fails(&["app", "rollback", "shop"], "no earlier good version");
     assert!(!site.cox(&["app", "status", "shop", "--wide"]).contains('\x1b'));
-    assert_has(&site.cox(&["-n", "default", "app", "list"]), &[&format!("shop  {}  {url}", &first[..7])]);
-    assert_has(&kubectl.kubectl(&["get", "apps"]).unwrap(), &["shop", "True", "is live"]);
+    assert_has(&site.cox(&["-n", "default", "app", "list"]), &[&format!("shop  {}  healthy  {url}", &first[..7])]);
+    assert_has(&kubectl.kubectl(&["get", "apps"]).unwrap(), &["shop", "True", "is deployed"]);
     let refused = kubectl.apply(&manifest.replace("  url:", "  role: cluster-admin\n  url:")).unwrap_err();
     assert_has(&format!("{refused:#}"), &["spec.role"]);
 
@@ -170,6 +170,7 @@ fn an_editor_runs_an_app(site: &Site) {
     let live = site.repository.git(&["rev-parse", "HEAD"]).unwrap();
     app(&format!("rollback blog {} --wait", &live[..7])).unwrap();
     assert_has(&app("status blog").unwrap(), &["rolled back until the next commit"]);
+    assert_has(&app("list").unwrap(), &["  healthy  "]);
     assert_has(&app("logs blog --run 1").unwrap(), &["ConfigMap shop"]);
     assert_has(&app("delete blog").unwrap(), &["app blog deleted"]);
 }

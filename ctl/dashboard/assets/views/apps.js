@@ -95,6 +95,7 @@ function runEntry(run, isHealthy, buttons, opened) {
       h('span.muted', {}, `${age(Date.parse(run.startedAt) / 1000)} ago`, run.subject && ` · ${run.subject}`),
       h('div.actions', {}, buttons)),
     warnings(run.warnings ?? []),
+    run.canary && h('p', {}, run.canary),
     run.failure && h('p', {}, h('strong', {}, `Step ${run.failure.step} failed: `), run.failure.message),
     remarks.some(Boolean) && h('p.muted', {}, remarks.filter(Boolean).join(' · ')),
     opened);

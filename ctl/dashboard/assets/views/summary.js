@@ -59,6 +59,7 @@ function facts(key, object) {
   const entries = [
     ...columns,
     ...containers,
+    ['Rollout', key.kind === 'App' && status?.runs?.[0]?.canary],
     ['Created', metadata.creationTimestamp && `${age(Date.parse(metadata.creationTimestamp) / 1000)} ago`],
     ['Owner', list(metadata.ownerReferences).map(owner)],
     ['Keys', ['Secret', 'ConfigMap'].includes(key.kind) && Object.keys(object.data ?? {}).join(', ')],

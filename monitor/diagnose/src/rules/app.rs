@@ -173,6 +173,12 @@ pub(super) fn add_objects<'w>(engine: &Engine<'w>, app: &'w Object, chain: &mut 
         let repeats = |kind: &str| ["Service", "Ingress"].contains(&kind) || ROUTES.contains(&kind);
         problems.retain(|problem| !repeats(&problem.object.kind));
     }
+    // A failed hook or nightly Job does not take the site down.
+    if engine.objects_of_app(app).iter().any(|object| SERVING.contains(&object.kind())) {
+        for problem in problems.iter_mut().filter(|problem| problem.object.kind.ends_with("Job")) {
+            problem.health = problem.health.min(Health::Degraded);
+        }
+    }
     if problems.is_empty() {
         return add_idle_workloads(engine, app, chain);
     }

@@ -87,6 +87,19 @@ fn a_rollout_that_is_still_held_after_its_deadline_says_how_to_go_on() {
 }
 
 #[test]
+fn a_failed_job_beside_a_running_workload_only_degrades_its_app() {
+    let mut objects = deployed(pod("p", running(600, true)));
+    let failed = json!({"conditions": [{"type": "Failed", "status": "True", "reason": "BackoffLimitExceeded"}]});
+    let labels = objects[0]["metadata"]["labels"].clone();
+    objects.push(object("Job", "migrate", json!({"metadata": {"labels": labels}, "status": failed})));
+    objects.push(app("True", "Deployed", json!({})));
+    let (world, evidence) = (world(objects), Evidence::default());
+    let engine = engine(&world).with_evidence(&evidence);
+    let health = |kind, name| engine.explain(&key(kind, name)).unwrap().health;
+    assert_eq!((health("Job", "migrate"), health("App", "shop")), (Health::Broken, Health::Degraded));
+}
+
+#[test]
 fn a_refused_commit_status_is_shown_however_many_other_warnings_there_are() {
     let events = ["CommitStatusFailed", "X", "Y", "Z"].map(|reason| event("App", "shop", reason, "a message"));
     let text = explain(events.into_iter().chain([app("True", "Deployed", json!({}))]), "App");
