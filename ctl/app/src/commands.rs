@@ -9,7 +9,7 @@ use app_objects::object::{self, App, Leftover, Obstacle};
 use app_objects::words::short;
 use app_objects::{install, logs};
 use app_releases::History;
-use app_releases::requests::{self, Refusal};
+use app_releases::requests;
 use client::Objects;
 use client::objects::{collection, optional, with_query};
 use config::args::common::OutputArgs;
@@ -21,7 +21,7 @@ use views::core::v1::Event;
 use crate::args::{Action, AppArgs, Format};
 use crate::connection::{self, ClusterArgs, Connection};
 use crate::output::{note, print, show};
-use crate::{create, grant, health, outage, promote, report, set, settings};
+use crate::{create, grant, health, outage, promote, report, set, settings, waits};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// For the controller to start a run, or to remove an App.
@@ -279,15 +279,12 @@ impl Session {
         let (app, status) = self.get(name).await?;
         let flag = &self.namespace_flag;
         ensure!(!app.awaits_promotion(&status), "the App {name} has nothing to deploy before its first promotion");
-        let patch = match requests::retry(&app.spec, &status, &jiff::Timestamp::now().to_string()) {
-            Ok(patch) => patch,
-            Err(Refusal::Suspended) => bail!("the App {name} is suspended\nhint: run `cox app resume {name}{flag}`"),
-            Err(Refusal::Running) => {
-                bail!("a run of {name} is under way\nhint: follow it with `cox app logs -f {name}{flag}`")
-            }
+        let Some(patch) = requests::retry(&app.spec, &jiff::Timestamp::now().to_string()) else {
+            bail!("the App {name} is suspended\nhint: run `cox app resume {name}{flag}`")
         };
         self.patch(&app, patch).await?;
         print(&format!("app {name}: retry requested\n"))?;
+        waits::report(self, name, &status).await;
         self.wait_or_hint(&app.id, wait).await
     }
 
@@ -319,21 +316,30 @@ impl Session {
         self.patch(&app, patch).await?;
         print(&format!("app {name}: rolling back to {}, until {}\n", short(target), app.next_change()))?;
         note(report::MIGRATION_NOTE);
+        waits::report(self, name, &status).await;
         self.wait_or_hint(&app.id, wait).await
     }
 
     async fn set_suspended(&self, name: &str, is_suspended: bool) -> Result<()> {
-        self.patch(&self.get(name).await?.0, requests::set_suspended(is_suspended)).await?;
-        print(&format!("app {name} {}\n", if is_suspended { "suspended" } else { "resumed" }))
+        let (app, status) = self.get(name).await?;
+        self.patch(&app, requests::set_suspended(is_suspended)).await?;
+        print(&format!("app {name} {}\n", if is_suspended { "suspended" } else { "resumed" }))?;
+        match status.runs.first().filter(|run| is_suspended && run.outcome == Outcome::Running) {
+            Some(run) if run.trigger == Trigger::Rollback => note("note: the rollback that is under way goes on"),
+            Some(_) => waits::report(self, name, &status).await,
+            None => {}
+        }
+        Ok(())
     }
 
     async fn delete(&self, name: &str, keep: bool) -> Result<()> {
-        let (app, _) = self.get(name).await?;
+        let (app, status) = self.get(name).await?;
         if keep && !app.keeps_objects() {
             self.patch(&app, json!({"spec": {"deletionPolicy": "Orphan"}})).await?;
         }
         let (path, failed) = (object::path(&app.id), || format!("delete the App {name}"));
         self.objects.delete(&path).await.with_context(failed)?;
+        waits::report(self, name, &status).await;
         let deadline = Instant::now() + TIMEOUT;
         let is_same = |object: Value| views::Object::of(&object).metadata().uid() == app.uid;
         while self.objects.get_opt(&path).await.with_context(failed)?.is_some_and(is_same) {

@@ -84,7 +84,17 @@ async fn execute(args: &Args, client: &Client, input: &Input, progress: &Progres
         Ok(release) => {
             (revision, has_built) = (release.revision.id.clone(), !release.images.is_empty());
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-            app_rollout::deploy(cx, &format!("deploy-{now}-{}", std::process::id()), release).await
+            let announce = async {
+                cx.cancel.cancelled().await;
+                note("canceling; interrupt again to leave the cluster as it is");
+                std::future::pending::<Outcome>().await
+            };
+            let run = format!("deploy-{now}-{}", std::process::id());
+            tokio::select! {
+                biased;
+                never = announce => never,
+                outcome = app_rollout::deploy(cx, &run, release) => outcome,
+            }
         }
         Err(failure) => Outcome::Failed(failure),
     };
@@ -96,9 +106,6 @@ async fn execute(args: &Args, client: &Client, input: &Input, progress: &Progres
     };
     let mut is_restored = false;
     if is_unfinished && !revision.is_empty() {
-        if cx.cancel.is_cancelled() {
-            note("canceling; interrupt again to leave the cluster as it is");
-        }
         match app_rollout::restore(Context { cancel: &CancellationToken::new(), ..cx }).await {
             Ok(restored) => is_restored = restored,
             Err(failure) => note(&format!("warning: the rollback failed: {}", failure.message)),

@@ -17,6 +17,7 @@ mod secrets;
 mod set;
 mod settings;
 mod variables;
+mod waits;
 mod webhook;
 
 pub use commands::run;

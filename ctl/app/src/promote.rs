@@ -39,7 +39,10 @@ pub async fn run(args: &PromoteArgs, session: &Session) -> Result<()> {
     match plan::repeated(&target, &status, &promotion).map(|run| run.outcome) {
         Some(Outcome::Live) => return print(&format!("app {name} already runs {revision} from {}\n", source.id)),
         Some(Outcome::Running) => {}
-        _ => write(&to, &target, &promotion).await.with_context(failed)?,
+        _ => {
+            write(&to, &target, &promotion).await.with_context(failed)?;
+            crate::waits::report(&to, name, &status).await;
+        }
     }
     let until = if target.spec.promote_only { "" } else { ", until its own source has a new revision" };
     print(&format!("app {name}: promoting {revision} from {}{until}\n", source.id))?;

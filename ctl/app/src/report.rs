@@ -2,7 +2,7 @@
 
 use app::status::{Condition, Outcome, READY, Run, Trigger};
 use app::{Fault, Right, Status, Step};
-use app_objects::object::{App, Obstacle, QUEUED};
+use app_objects::object::{AWAITING_JOB, App, BLOCKED, Obstacle, QUEUED};
 use app_objects::words::{self, short};
 use diagnose_fetch::AppHealth;
 use util::terminal::escape_line;
@@ -68,10 +68,10 @@ pub fn status(app: &App, status: &Status, is_wide: bool) -> String {
     let problem = obstacle(status).filter(|_| !app.awaits_promotion(status)).or(ready(status).filter(is_unexplained));
     let is_retried = |run: &&Run| run.failure.as_ref().is_some_and(|failure| failure.fault == Fault::Environment);
     let retried = newest.filter(|run| run.outcome == Outcome::Failed && !app.spec.suspend).filter(is_retried);
-    let queued = status.conditions.iter().find(|condition| condition.reason == QUEUED);
+    let waiting = status.conditions.iter().find(|it| [QUEUED, BLOCKED, AWAITING_JOB].contains(&it.reason.as_str()));
     let notes = [
         newest.and_then(|run| missing_rights(&run.failure.as_ref()?.missing_rights)),
-        queued.map(|queued| format!("note: {}", escape_line(&queued.message))),
+        waiting.map(|waiting| format!("note: {}", escape_line(&waiting.message))),
         retried.map(|_| "note: the revision is not at fault, so it is being retried".to_owned()),
         problem.map(|problem| format!("problem: {}", escape_line(&problem.message))),
         (problem.is_none() && newest.is_none()).then(|| "nothing has been deployed yet".to_owned()),

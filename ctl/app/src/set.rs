@@ -24,7 +24,7 @@ use crate::args::SetArgs;
 use crate::commands::{Session, ensure_passed, spec_run};
 use crate::output::{note, print};
 use crate::secrets::{self, Purpose};
-use crate::{flags, manifest, report};
+use crate::{flags, manifest, report, waits};
 
 /// On a Secret: the App's generation that is to name it. Until the App has that one, a command may be about to use it.
 const GENERATION_ANNOTATION: &str = "delivery.coxswain.io/for-generation";
@@ -57,6 +57,9 @@ pub async fn run(args: &SetArgs, session: &Session) -> Result<()> {
         }
     }
     print(&format!("app {name} changed\n"))?;
+    if app.spec_hash != App::parse(&before).spec_hash {
+        waits::report(session, name, &object::status(&before)).await;
+    }
     let result = if app.spec.suspend {
         print(&format!("It is suspended. To deploy the change: cox app resume {name}{flag}\n"))
     } else if awaits_promotion {

@@ -101,6 +101,10 @@ pub trait Log: Send + Sync {
     fn write(&self, text: &str);
     /// The latest state of the new replicas that are tried first, in one line that replaces the one before.
     fn canary(&self, _text: &str) {}
+    /// The problem that holds up the run, or `None` once it is over. It is also written as output.
+    fn blocked(&self, _problem: Option<&str>) {}
+    /// The running Job that the run must let finish, or `None` once that has. It is also written as output.
+    fn awaits_task(&self, _line: Option<&str>) {}
     /// One line about something that does not fail the run, but that the user should act on.
     fn warn(&self, text: &str) {
         self.write(&format!("warning: {text}\n"));

@@ -76,10 +76,8 @@ const resume = (app) => ask(app, {
 export function appButtons(app) {
   if (app.metadata.deletionTimestamp) return [];
   if (app.spec?.suspend) return [h('button', { onclick: () => resume(app) }, 'Resume')];
-  const newest = app.status?.runs?.[0];
-  const isRunning = newest?.outcome === 'Running' && !newest.retries;
   return [
-    h('button', { onclick: () => retry(app), disabled: isRunning, title: isRunning && 'A run is under way' }, 'Retry'),
+    h('button', { onclick: () => retry(app) }, 'Retry'),
     h('button', { onclick: () => suspend(app) }, 'Suspend'),
   ];
 }

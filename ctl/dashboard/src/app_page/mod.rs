@@ -4,7 +4,7 @@ mod changes;
 mod tree;
 
 use app::{Id, Spec, Status};
-use app_releases::requests::{self, Refusal};
+use app_releases::requests;
 use app_releases::{Comparison, History, Stored};
 use axum::extract::State;
 use http::{StatusCode, Uri};
@@ -108,10 +108,7 @@ pub async fn request(State(dashboard): Shared, uri: Uri) -> Result<Json> {
     }
     let (now, conflict) = (jiff::Timestamp::now().to_string(), |text: &str| Error::new(StatusCode::CONFLICT, text));
     let patch = match params.get("verb") {
-        "retry" => requests::retry(&app.spec, &app.status, &now).map_err(|refusal| match refusal {
-            Refusal::Suspended => conflict("the App is suspended: resume it first"),
-            Refusal::Running => conflict("a run is under way: wait until it has ended"),
-        })?,
+        "retry" => requests::retry(&app.spec, &now).ok_or_else(|| conflict("the App is suspended: resume it first"))?,
         "rollback" => {
             let history = app.history(&dashboard).await?;
             let patch = requests::rollback(&history, find(&history, params.get("release"))?.0, &now);

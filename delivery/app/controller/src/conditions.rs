@@ -3,7 +3,7 @@
 use app::Status;
 use app::status::{Condition, ConditionStatus, Outcome, READY, RECONCILING, Run, Trigger};
 
-use crate::object::{App, Obstacle, QUEUED};
+use crate::object::{App, Obstacle};
 use crate::runs::{MESSAGE_BYTES, awaits_retry, source_run};
 use crate::words::{self, short};
 
@@ -15,8 +15,14 @@ const PROGRESSING: &str = "Progressing";
 pub struct Obstacles<'a> {
     pub is_disabled: bool,
     pub poll_error: Option<&'a str>,
-    /// The slot that the current run waits for.
-    pub waiting: Option<&'a str>,
+    pub waiting: Option<&'a Wait>,
+}
+
+/// What the current run waits for.
+pub struct Wait {
+    /// For the condition `Reconciling`.
+    pub reason: &'static str,
+    pub why: String,
 }
 
 /// A condition without its type and time.
@@ -65,7 +71,7 @@ fn ready(status: &Status, app: &App, obstacles: Obstacles<'_>) -> State {
     let is_rebuilding = newest.trigger == Trigger::Rebuild && newest.outcome != Outcome::Live;
     let run = source_run(status).filter(|_| !status.held && !is_rebuilding).unwrap_or(newest);
     let state = of_run(run);
-    if let Some(why) = obstacles.waiting.filter(|_| state.status == Unknown) {
+    if let Some(Wait { why, .. }) = obstacles.waiting.filter(|_| state.status == Unknown) {
         return State { message: format!("{}, {why}", state.message), ..state };
     }
     if state.status == True && status.held {
@@ -98,11 +104,11 @@ pub fn of_run(run: &Run) -> State {
     }
 }
 
-fn reconciling(status: &Status, app: &App, waiting: Option<&str>) -> State {
+fn reconciling(status: &Status, app: &App, waiting: Option<&Wait>) -> State {
     match status.runs.first().filter(|run| run.outcome == Outcome::Running) {
         Some(run) => {
             let step = run.steps.last().map_or("queued", |time| words::step(time.step));
-            let (reason, step) = waiting.map_or((PROGRESSING, step), |why| (QUEUED, why));
+            let (reason, step) = waiting.map_or((PROGRESSING, step), |wait| (wait.reason, wait.why.as_str()));
             state(ConditionStatus::True, reason, format!("run {}, {}: {step}", run.number, short(&run.revision)))
         }
         None if app.spec.suspend => state(ConditionStatus::False, "Suspended", "the App is suspended"),

@@ -1,13 +1,13 @@
 //! Decides what to do next for one App. All that must survive a change of leader is in the App's status.
 
 use app::status::{Outcome, Run, Trigger};
-use app::{Revision, Status, Step};
+use app::{Revision, Status};
 
 use crate::object::App;
 use crate::runs::{awaits_retry, follows_source, is_bad, latest_of, source_run};
 
-/// After this many canceled runs in a row, a run is not canceled for a newer revision. Otherwise pushes that come
-/// faster than a build would never be deployed.
+/// After this many canceled runs in a row, only a blocked run is canceled for a newer revision. Otherwise pushes that
+/// come faster than a build would never be deployed.
 const MAX_CANCELED: usize = 3;
 
 /// What the controller is doing for an App. It does one thing at a time, besides polling.
@@ -32,6 +32,8 @@ pub struct Facts<'a> {
     pub head: Option<&'a Revision>,
     /// The live revision, if no node has one of its images.
     pub lost: Option<&'a Revision>,
+    /// A problem holds up the run that is executing.
+    pub is_run_blocked: bool,
     /// The servers run with `--disable apps`.
     pub is_disabled: bool,
     /// The back-off after a fault of the environment is over.
@@ -68,6 +70,8 @@ pub fn next(facts: &Facts<'_>) -> Action {
     match (activity, unfinished) {
         (Activity::Ending, _) => Action::Wait,
         (Activity::Run, _) if app.is_deleted => Action::Cancel("the App was deleted"),
+        // A new leader cancels the run in order, because its migration may be running.
+        (_, Some(_)) if app.is_deleted && !is_blocked => Action::Execute,
         (_, _) if app.is_deleted && facts.is_retry_due => Action::Remove,
         (_, _) if app.is_deleted => Action::Wait,
         (Activity::Run, run) => run.and_then(|run| why_cancel(facts, run)).map_or(Action::Wait, Action::Cancel),
@@ -134,32 +138,32 @@ fn for_head(facts: &Facts<'_>, head: &Revision) -> Option<Action> {
     if was_canceled && !status.held { start(Trigger::Revision) } else { None }
 }
 
+/// Any step may be canceled: the rollout itself completes an apply, and lets a running migration finish.
 fn why_cancel(facts: &Facts<'_>, run: &Run) -> Option<&'static str> {
     let Facts { app, status, .. } = *facts;
-    if run.trigger == Trigger::Rollback {
-        return None;
+    if app.wanted_rollback(status).is_some() {
+        return Some("a rollback was requested");
     }
-    // Hooks, an apply and a rollback are never left half done.
-    let step = run.steps.last().map(|time| time.step);
-    let is_before_change = step.is_none_or(|step| step < Step::PreHooks);
-    let is_checking = matches!(step, Some(Step::Load | Step::Drill | Step::Verify));
-    let can_supersede = is_before_change || step == Some(Step::Rollout);
-    if can_supersede || is_checking {
-        if app.wanted_rollback(status).is_some() {
-            return Some("a rollback was requested");
-        }
-        if app.spec.suspend && !is_checking {
-            return Some("the App was suspended");
-        }
+    // Canceling a rollback would bring back the version that the user has rejected.
+    if app.spec.suspend && run.trigger != Trigger::Rollback {
+        return Some("the App was suspended");
+    }
+    // Until the poll has succeeded, no run could take this one's place.
+    if app.wants_retry(status) && facts.head.is_some() {
+        return Some("a retry was requested");
     }
     let canceled = status.runs.iter().skip(1).take_while(|run| run.outcome == Outcome::Canceled).count();
-    if !can_supersede || !follows_source(run) || canceled >= MAX_CANCELED {
+    if !facts.is_run_blocked && (!follows_source(run) || canceled >= MAX_CANCELED) {
         return None;
     }
-    if run.spec_hash != app.spec_hash {
+    if run.spec_hash != app.spec_hash && (follows_source(run) || facts.head.is_some()) {
         return Some("the spec has changed");
     }
-    facts.head.filter(|head| head.id != run.revision).map(|_| "the source has a newer revision")
+    let is_newer = |head: &&Revision| match follows_source(run) {
+        true => head.id != run.revision,
+        false => matches!(for_head(facts, head), Some(Action::Start(..))),
+    };
+    facts.head.filter(is_newer).map(|_| "the source has a newer revision")
 }
 
 #[cfg(test)]

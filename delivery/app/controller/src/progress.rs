@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::background::Wake;
+use crate::conditions::Wait;
 use crate::logs::Text;
+use crate::object::{AWAITING_JOB, BLOCKED, QUEUED};
 use crate::runs::MESSAGE_BYTES;
 use crate::words;
 
@@ -25,7 +27,10 @@ struct State {
     log: Text,
     /// When the last of `run.steps` started, and the milliseconds that the same step took earlier in the run.
     current: Option<(Instant, u64)>,
-    waiting: Option<String>,
+    /// What the run waits for: a slot, a Job that must not be cut off, and the end of a problem.
+    slot: Option<String>,
+    task: Option<String>,
+    problem: Option<String>,
     is_held: bool,
 }
 
@@ -41,10 +46,9 @@ impl Progress {
     /// Goes on from the steps that `run` has recorded.
     pub fn new(mut run: Run, changed: Wake) -> Self {
         run.steps.iter_mut().for_each(|time| time.milliseconds = time.milliseconds.or(Some(0)));
-        Self {
-            state: Mutex::new(State { run, log: Text::default(), current: None, waiting: None, is_held: false }),
-            changed,
-        }
+        let log = Text::default();
+        let state = State { run, log, current: None, slot: None, task: None, problem: None, is_held: false };
+        Self { state: Mutex::new(state), changed }
     }
 
     /// Puts the log of earlier attempts before what this one has written.
@@ -86,16 +90,24 @@ impl Progress {
         self.state.lock().run.warnings.clone()
     }
 
-    /// Records what the run waits for, or that it goes on. The wait does not count toward the last step's time.
+    /// Records which slot the run waits for, or that it goes on. The wait does not count toward the last step's time.
     pub fn set_waiting(&self, why: Option<String>) {
         let mut state = self.state.lock();
         state.end_step();
-        state.waiting = why;
+        state.slot = why;
         self.changed.now();
     }
 
-    pub fn waiting(&self) -> Option<String> {
-        self.state.lock().waiting.clone()
+    /// What keeps the run from going on.
+    pub fn waiting(&self) -> Option<Wait> {
+        let state = self.state.lock();
+        let waits = [(QUEUED, &state.slot), (AWAITING_JOB, &state.task), (BLOCKED, &state.problem)];
+        waits.into_iter().find_map(|(reason, why)| Some(Wait { reason, why: why.clone()? }))
+    }
+
+    /// Whether a problem holds up the run.
+    pub fn is_blocked(&self) -> bool {
+        self.state.lock().problem.is_some()
     }
 
     pub fn end(&self) {
@@ -123,6 +135,7 @@ impl Log for Progress {
         {
             let mut state = self.state.lock();
             state.end_step();
+            state.problem = None;
             let steps = &mut state.run.steps;
             let earlier = steps.iter().position(|time| time.step == step).and_then(|at| steps.remove(at).milliseconds);
             steps.push(StepTime { step, milliseconds: None });
@@ -145,6 +158,16 @@ impl Log for Progress {
         if std::mem::replace(&mut self.state.lock().run.canary, line.clone()) != line {
             self.changed.now();
         }
+    }
+
+    fn blocked(&self, problem: Option<&str>) {
+        self.state.lock().problem = problem.map(|text| words::line(text, MESSAGE_BYTES));
+        self.changed.now();
+    }
+
+    fn awaits_task(&self, line: Option<&str>) {
+        self.state.lock().task = line.map(|text| words::line(text, MESSAGE_BYTES));
+        self.changed.now();
     }
 
     fn warn(&self, text: &str) {

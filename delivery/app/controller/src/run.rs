@@ -62,7 +62,12 @@ impl Execution {
         let work = async {
             self.report(State::Pending).await;
             let outcome = match Box::pin(self.attempt()).await.unwrap_or_else(Outcome::Failed) {
-                Outcome::Failed(_) | Outcome::Superseded(_) if self.cancel.is_cancelled() => Outcome::Canceled,
+                // A release that has failed by its own fault stays failed.
+                Outcome::Failed(why) | Outcome::Superseded(why)
+                    if self.cancel.is_cancelled() && (why.fault == Fault::Environment || why.step <= Step::Render) =>
+                {
+                    Outcome::Canceled
+                }
                 Outcome::Failed(mut failure) if !failure.missing_rights.is_empty() => {
                     let app::Id { namespace, name } = &app.id;
                     failure.message +=
@@ -154,6 +159,7 @@ impl Execution {
             loop {
                 match app_retention::is_available(&self.shared.client, image).await {
                     Ok(true) => break,
+                    _ if self.cancel.is_cancelled() => return Ok(false),
                     _ if Instant::now() >= deadline => return Ok(true),
                     _ => tokio::time::sleep(NODE_POLL_INTERVAL).await,
                 }

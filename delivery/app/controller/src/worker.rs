@@ -322,7 +322,9 @@ impl Worker {
                 Action::Skip(head) => runs::attempt(&mut self.status, &self.app, head.id),
                 // A run that the API does not know of could not be resumed.
                 Action::Execute => {
-                    self.store().await?;
+                    if !self.app.is_deleted {
+                        self.store().await?;
+                    }
                     self.execute();
                 }
                 Action::Cancel(why) => self.cancel(why),
@@ -335,7 +337,8 @@ impl Worker {
                 }
             }
         }
-        if !self.app.is_deleted {
+        // The status of a deleted App shows what its last run waits for.
+        if !self.app.is_deleted || (self.app.has_finalizer && matches!(self.job, Job::Run { .. })) {
             self.store().await?;
         }
         Ok(())
@@ -354,6 +357,7 @@ impl Worker {
             activity,
             head: promotion::head(&self.app, &self.status, self.head.as_ref()).as_ref(),
             lost: self.lost.as_ref(),
+            is_run_blocked: matches!(&self.job, Job::Run { progress, .. } if progress.is_blocked()),
             is_disabled: self.shared.config.is_disabled,
             is_retry_due: self.retry.at.is_none_or(|at| at <= now),
             is_upkeep_due: self.upkeep.is_due(now) || self.image_check.is_due(now),
@@ -366,7 +370,7 @@ impl Worker {
         let obstacles = Obstacles {
             is_disabled: self.shared.config.is_disabled,
             poll_error: self.poll_error.as_deref(),
-            waiting: waiting.as_deref(),
+            waiting: waiting.as_ref(),
         };
         conditions::update(&mut self.status, &self.app, obstacles, &timestamp());
         // Otherwise `Ready` would describe the previous spec while the poll for the new one is under way.

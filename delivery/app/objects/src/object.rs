@@ -16,6 +16,10 @@ pub const ALL: &str = "/apis/delivery.coxswain.io/v1/apps";
 pub const FINALIZER: &str = "delivery.coxswain.io/app";
 /// The reason of the condition `Reconciling` while a run waits for a slot.
 pub const QUEUED: &str = "Queued";
+/// The same while a problem holds up a run, such as a Pod that no node has room for.
+pub const BLOCKED: &str = "Blocked";
+/// The same while a run must let a Job finish, before it starts its own or can be canceled.
+pub const AWAITING_JOB: &str = "AwaitingJob";
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
 const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(30 * 24 * 3600);

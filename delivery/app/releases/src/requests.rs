@@ -2,32 +2,15 @@
 //!
 //! `now` is the current time as text. It makes a request differ from the one before.
 
-use app::Status;
-use app::status::Outcome;
 use json::{Value, json};
 
 use crate::History;
 
-/// Why an App cannot be retried at the moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    Suspended,
-    /// A run's first attempt is under way.
-    Running,
-}
-
-/// Polls the source, and deploys its newest revision even if that has failed or is live.
-///
-/// # Errors
-/// The controller would not act on it now.
-pub fn retry(spec: &app::Spec, status: &Status, now: &str) -> Result<Value, Refusal> {
-    if spec.suspend {
-        return Err(Refusal::Suspended);
-    }
-    if status.runs.first().is_some_and(|run| run.outcome == Outcome::Running && run.retries == 0) {
-        return Err(Refusal::Running);
-    }
-    Ok(json!({"metadata": {"annotations": {app::RETRY_ANNOTATION: now, app::POLL_ANNOTATION: now}}}))
+/// Polls the source, cancels the current run, and deploys the newest revision even if that has failed or is live.
+/// `None` if the App is suspended, because the controller would not act on it.
+pub fn retry(spec: &app::Spec, now: &str) -> Option<Value> {
+    (!spec.suspend)
+        .then(|| json!({"metadata": {"annotations": {app::RETRY_ANNOTATION: now, app::POLL_ANNOTATION: now}}}))
 }
 
 /// Deploys `history.good[index]` until the next commit. `None` if a request cannot name that release, because a newer
@@ -52,7 +35,6 @@ pub fn set_suspended(is_suspended: bool) -> Value {
 #[cfg(test)]
 mod tests {
     use app::Spec;
-    use app::status::Run;
 
     use super::*;
     use crate::history::tests::stored;
@@ -73,9 +55,7 @@ mod tests {
 
     #[test]
     fn a_retry_is_refused_if_it_would_do_nothing() {
-        let running = |retries| Status { runs: vec![Run { retries, ..Run::default() }], ..Status::default() };
-        assert_eq!(retry(&Spec { suspend: true, ..Spec::default() }, &running(1), "now"), Err(Refusal::Suspended));
-        assert_eq!(retry(&Spec::default(), &running(0), "now"), Err(Refusal::Running));
-        assert!(retry(&Spec::default(), &running(1), "now").is_ok());
+        assert_eq!(retry(&Spec { suspend: true, ..Spec::default() }, "now"), None);
+        assert!(retry(&Spec::default(), "now").is_some());
     }
 }

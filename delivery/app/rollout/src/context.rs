@@ -46,7 +46,7 @@ pub enum Outcome {
     Live,
     /// Nothing was undone, or the rollback failed too. After [`app::Fault::Environment`] the same run can go on.
     Failed(Failure),
-    /// The last good release is applied again, and is ready.
+    /// The last good release is applied again. It is ready, unless the message says otherwise.
     RolledBack(Failure),
     /// Another run of the App has started meanwhile, so the caller must undo nothing. It is never stored.
     Superseded(Failure),

@@ -23,6 +23,7 @@ mod objects;
 mod observer;
 mod placeholders;
 mod plan;
+mod prerequisites;
 mod progress;
 mod published;
 mod regressions;
@@ -35,6 +36,7 @@ mod safeguards;
 mod sleep;
 mod storage;
 mod surroundings;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod verify;

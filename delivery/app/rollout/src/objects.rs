@@ -29,7 +29,7 @@ use crate::write::{Effect, object_path, write};
 use crate::{fields, progress, rules};
 
 /// On a hook: identifies the run and phase that created it.
-const RUN_ANNOTATION: &str = "delivery.coxswain.io/run";
+pub const RUN_ANNOTATION: &str = "delivery.coxswain.io/run";
 const MAX_CONCURRENT: usize = 8;
 const MAX_DROPPED: usize = 1000;
 const RETENTION: &str = "persistentVolumeClaimRetentionPolicy";

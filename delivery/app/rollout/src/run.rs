@@ -1,7 +1,9 @@
 //! The steps of one run, from a release to its outcome. Each is recorded before the next depends on it.
 
 mod adoption;
+mod canceling;
 mod failure;
+mod hook_start;
 mod pruning;
 
 use std::time::Duration;
@@ -10,6 +12,7 @@ use app::{Failure, Fault, Release, Step};
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
 
+use self::canceling::WriteLock;
 use crate::baseline::has_values;
 use crate::error::{Error, Result};
 use crate::hooks::Phase;
@@ -47,7 +50,7 @@ pub async fn rollback(cx: Context<'_>, run: &str, revision: Option<&str>) -> Out
 }
 
 /// Applies the last good release again if a run that did not finish has left changes, and rollbacks are on. Returns
-/// whether it did.
+/// whether it did. It also deletes that run's hooks that have not started, and what was created for its hooks.
 ///
 /// # Errors
 /// The release could not be applied or did not become ready, or the call was canceled.
@@ -56,6 +59,9 @@ pub async fn restore(cx: Context<'_>) -> std::result::Result<bool, Failure> {
         let storage = Storage::load(cx.client, cx.id).await?;
         let id = storage.state.attempt.as_ref().map(|attempt| attempt.run.clone()).unwrap_or_default();
         let mut run = Run::new(cx, &id, storage);
+        if run.undo_preparations().boxed().await? {
+            run.storage.save().await?;
+        }
         let is_needed = run.storage.state.is_dirty && run.may_roll_back();
         if is_needed {
             run.roll_back().await?;
@@ -74,9 +80,10 @@ enum Start<'a> {
 
 /// `None` only for [`Start::Resume`].
 async fn execute(cx: Context<'_>, id: &str, start: Start<'_>) -> Option<Outcome> {
+    let writes = WriteLock::default();
     let execute = async {
         let mut run = match Storage::load(cx.client, cx.id).await {
-            Ok(storage) => Run::new(cx, id, storage),
+            Ok(storage) => Run { writes: writes.clone(), ..Run::new(cx, id, storage) },
             Err(error) => return Some(Outcome::Failed(error.at(Step::Apply))),
         };
         Some(match run.execute(start).await? {
@@ -86,7 +93,7 @@ async fn execute(cx: Context<'_>, id: &str, start: Start<'_>) -> Option<Outcome>
             outcome => outcome,
         })
     };
-    cx.cancel.run_until_cancelled(execute.boxed()).await.unwrap_or(Some(Outcome::Canceled))
+    canceling::supervise(cx, id, &writes, execute.boxed()).await
 }
 
 struct Run<'a> {
@@ -99,13 +106,14 @@ struct Run<'a> {
     step: Step,
     /// The last step that the log was told of.
     announced: Option<Step>,
+    writes: WriteLock,
 }
 
 impl<'a> Run<'a> {
     fn new(cx: Context<'a>, id: &'a str, storage: Storage) -> Self {
         let (objects, verifier) = (Objects::new(cx.client, cx.id, cx.timeout()), Verifier::new(cx, Options::default()));
         objects.dropped.lock().clone_from(&storage.state.dropped);
-        Self { cx, id, storage, objects, verifier, step: Step::Apply, announced: None }
+        Self { cx, id, storage, objects, verifier, step: Step::Apply, announced: None, writes: WriteLock::default() }
     }
 
     fn attempt(&mut self) -> Option<&mut Attempt> {
@@ -367,6 +375,7 @@ impl<'a> Run<'a> {
         let has_later_steps =
             !post_hooks.is_empty() || self.cx.spec.checks.load.is_some() || self.cx.spec.checks.drill.is_some();
 
+        self.end_earlier_tasks(&all).boxed().await?;
         if !pre_hooks.is_empty() {
             self.storage.save().await?;
             // The hooks may need the release's namespaces and kinds.
@@ -383,6 +392,8 @@ impl<'a> Run<'a> {
             self.step = Step::PreHooks;
             self.run_hooks(plan, pre, &pre_hooks).await?;
         }
+        // A run that was canceled during its last hook ends here.
+        drop(self.lock_writes().await);
         self.enter(Step::Apply);
         self.storage.state.is_dirty = true;
         self.storage.save().await?;
@@ -395,6 +406,7 @@ impl<'a> Run<'a> {
         let waits_again = plan.objects.iter().any(Object::awaits_only_start);
         for wave in waves {
             let first = if waits_again { 0 } else { targets.len() };
+            let writing = self.lock_writes().await;
             self.step = Step::Apply;
             let objects: Vec<&Object> = plan.objects.iter().filter(|object| object.wave == wave).collect();
             if self.cx.spec.prune != Some(false) {
@@ -409,6 +421,7 @@ impl<'a> Run<'a> {
                 }
                 targets.extend(self.apply_one(plan, object, mode).await?);
             }
+            drop(writing);
             self.enter(Step::Rollout);
             let hooks: Vec<&Object> = sync_hooks.iter().copied().filter(|hook| hook.wave == wave).collect();
             self.run_hooks(plan, Phase::Sync, &hooks).await?;
@@ -491,17 +504,20 @@ impl<'a> Run<'a> {
     /// Runs hooks one after the other, except those that have passed in this run.
     async fn run_hooks(&mut self, plan: &Plan, phase: Phase, hooks: &[&Object]) -> Result<()> {
         let marker = hash(format!("{}/{}", self.id, phase.name()).as_bytes(), 8);
-        for &hook in hooks {
+        for (index, &hook) in hooks.iter().enumerate() {
             let token = token(phase, hook);
             if self.has_passed(&token) {
                 continue;
             }
-            self.cx.line(&format!("running {} hook {}", phase.name(), hook.title));
-            let applied = self.objects.apply(plan, hook, Mode::Hook(&marker)).await?;
-            let targets = Vec::from_iter(applied.stored.map(|stored| Target::new(hook, metadata(&stored))));
-            if let Err(error) = self.verifier.wait(&self.objects, plan, &targets).await {
+            let run = async {
+                let stored = self.start_hook(plan, phase, &hooks[index..], &marker).await?;
+                let targets = Vec::from_iter(stored.map(|stored| Target::new(hook, metadata(&stored))));
+                self.verifier.wait(&self.objects, plan, &targets).await
+            };
+            if let Err(error) = run.boxed().await {
                 if let Some(attempt) = self.attempt().filter(|_| error.fault == Fault::Revision) {
                     attempt.failed_hooks.push(token);
+                    self.withdraw_hooks().boxed().await;
                 }
                 return Err(error);
             }

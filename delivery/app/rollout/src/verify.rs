@@ -110,6 +110,8 @@ pub struct Verifier<'a> {
     copied: BTreeMap<String, i64>,
     /// How each Job's container last failed. A Job can delete its Pods when it gives up.
     failures: BTreeMap<Key, String>,
+    /// The problem that the log was last told of.
+    obstacle: Option<Reason>,
     rollouts: Rollouts,
 }
 
@@ -130,6 +132,7 @@ impl<'a> Verifier<'a> {
             reported: BTreeMap::new(),
             copied: BTreeMap::new(),
             failures: BTreeMap::new(),
+            obstacle: None,
             rollouts: Rollouts::default(),
         }
     }
@@ -151,6 +154,7 @@ impl<'a> Verifier<'a> {
             let is_strict = self.options.is_strict && self.canaries.is_settling();
             let pending = self.examine(objects, plan, &workloads, is_strict).await?;
             self.judge_canaries(objects, plan, &workloads, are_known).await?;
+            self.report_obstacle(plan, pending.as_ref());
             let Some((target, look)) = pending else { return Ok(()) };
             let deadline = deadline + self.canaries.measured().saturating_sub(measured);
             if Instant::now() >= deadline {
@@ -341,6 +345,20 @@ impl<'a> Verifier<'a> {
         };
         if self.reported.insert(target.key.clone(), state.to_owned()).is_none_or(|before| before != state) {
             self.cx.line(&format!("{}: {state}", target.object.title));
+        }
+    }
+
+    /// Reports a problem that holds up a wait, so that nobody has to wait for the timeout to learn of it.
+    fn report_obstacle(&mut self, plan: &Plan, pending: Option<&(&Target<'_>, Look)>) {
+        let found = pending.and_then(|(target, look)| {
+            let chain = Engine::new(self.observer.world(&target.key.namespace), now()).explain(&target.key)?;
+            let cause = findings::first(&chain, &look.own, &|cause| !findings::is_crash(cause))?;
+            Some((cause.reason, format!("{}: {}", name(target), findings::line(cause, &|text| plan.mask(text)))))
+        });
+        let (reason, line) = found.unzip();
+        if std::mem::replace(&mut self.obstacle, reason) != reason {
+            line.iter().for_each(|line| self.cx.line(line));
+            self.cx.log.blocked(line.as_deref());
         }
     }
 

@@ -3,7 +3,7 @@
 use json::Value;
 use views::apps::v1::RollingUpdateStatefulSetStrategy;
 use views::core::v1::PodTemplateSpec;
-use views::meta::v1::ObjectMeta;
+use views::meta::v1::{LabelSelector, ObjectMeta};
 use views::{Conditions, names, view};
 
 names! {
@@ -56,4 +56,9 @@ impl Workload<'_> {
 /// The metadata of an object of any kind.
 pub fn metadata(object: &Value) -> ObjectMeta<'_> {
     views::Object::of(object).metadata()
+}
+
+/// The `matchLabels` of a selector, for a list request.
+pub fn label_selector(selector: LabelSelector<'_>) -> String {
+    selector.match_labels().iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(",")
 }

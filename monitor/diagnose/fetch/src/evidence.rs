@@ -233,7 +233,7 @@ async fn fetch(client: &Client, need: Need) -> Found {
             Found::List(request, listed)
         }
         Need::Port(request) => {
-            let is_open = port(client, &request).await;
+            let is_open = is_port_open(client, &request).await;
             Found::Port(request, is_open)
         }
         Need::Pod(key) | Need::Survey(key) => {
@@ -273,7 +273,8 @@ async fn secret(objects: &Objects, key: &Key) -> Option<Value> {
     Some(objects.get_opt(&path("secrets", key)).await.ok()?.unwrap_or_default())
 }
 
-async fn port(client: &Client, request: &PortRequest) -> Option<bool> {
+/// Whether the Pod accepts connections on the port. `None` if that cannot be found out.
+pub async fn is_port_open(client: &Client, request: &PortRequest) -> Option<bool> {
     let uri = format!("{}:{}/proxy/", path("pods", &request.pod), request.port);
     // A HEAD request would not get the proxy's error message. The app's response is dropped unread.
     let get = http::Request::get(uri).body(Vec::new()).map_err(kube::core::request::Error::BuildRequest);

@@ -15,7 +15,7 @@ mod watch;
 
 pub use app_health::{AppHealth, AppState};
 pub use canaries::canaries;
-pub use evidence::{Question, explain};
+pub use evidence::{Question, explain, is_port_open};
 pub use list::{Collection, Snapshot, custom_objects, full_snapshot, snapshot, snapshot_with};
 pub use observe::{observe, standbys};
 pub use unblock::{Unblocked, unblock};

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use app::status::{MAX_RUNS, StepTime};
-use app::{Failure, Fault};
+use app::{Failure, Fault, Step};
 
 use super::*;
 use crate::conditions::{self, Obstacles};
@@ -16,6 +16,7 @@ struct Model {
     head: Option<Revision>,
     lost: Option<Revision>,
     is_retry_due: bool,
+    is_run_blocked: bool,
 }
 
 fn revision(id: &str) -> Revision {
@@ -30,6 +31,7 @@ impl Model {
             activity: self.activity,
             head: self.head.as_ref(),
             lost: self.lost.as_ref(),
+            is_run_blocked: self.is_run_blocked,
             is_disabled: false,
             is_retry_due: self.is_retry_due,
             is_upkeep_due: false,
@@ -58,6 +60,7 @@ impl Model {
         assert_eq!(self.status.runs[0].outcome, Outcome::Running);
         let failure = fault.map(|fault| Failure::new(Step::Build, fault, "why"));
         runs::finish(&mut self.status, outcome, failure);
+        self.is_run_blocked = false;
         (self.activity, self.is_retry_due) = (Activity::Idle, fault != Some(Fault::Environment));
     }
 
@@ -68,6 +71,7 @@ impl Model {
             ("fail", _) => self.finish(Outcome::Failed, Some(Fault::Revision)),
             ("undo", _) => self.finish(Outcome::RolledBack, Some(Fault::Revision)),
             ("outage", _) => self.finish(Outcome::Failed, Some(Fault::Environment)),
+            ("block", _) => self.is_run_blocked = true,
             ("later", _) => self.is_retry_due = true,
             ("at", step) => {
                 let step = json::from_str(&format!("{step:?}")).unwrap();
@@ -101,7 +105,8 @@ impl Model {
 /// An App whose revision `a` is live, after `events`.
 fn after(events: &str) -> Model {
     let (app, status) = (App::default(), Status::default());
-    let mut model = Model { app, status, activity: Activity::Idle, head: None, lost: None, is_retry_due: true };
+    let (activity, is_run_blocked) = (Activity::Idle, false);
+    let mut model = Model { app, status, activity, head: None, lost: None, is_retry_due: true, is_run_blocked };
     format!("push a, pass, {events}").split(", ").enumerate().for_each(|(index, event)| model.happen(index, event));
     model
 }
@@ -138,12 +143,16 @@ fn a_fault_of_the_environment_is_retried_in_the_same_run() {
 }
 
 #[test]
-fn the_newest_push_wins_unless_a_change_would_be_left_half_done() {
+fn the_newest_push_wins_unless_no_run_would_ever_finish() {
     check(&[
         ("push b, at build, push c", "a Live, b Canceled, c Running: Progressing"),
         ("push b, at rollout, push c", "a Live, b Canceled, c Running: Progressing"),
-        ("push b, at pre-hooks, push c, push d, pass", "a Replaced, b Live, d Running: Progressing"),
-        ("push b, at rollback, push c", "a Live, b Running: Progressing"),
+        ("push b, at pre-hooks, push c", "a Live, b Canceled, c Running: Progressing"),
+        ("push b, at rollback, push c", "a Live, b Canceled, c Running: Progressing"),
+        (
+            "push b, push c, push d, push e, push f, block",
+            "a Live, b Canceled, c Canceled, d Canceled, e Canceled, f Running: Progressing",
+        ),
         ("edit x, at build, push c", "a Live, Spec a Canceled, Spec c Running: Progressing"),
         ("push b, at build, edit x", "a Live, b Canceled, Spec b Running: Progressing"),
         (
@@ -168,7 +177,7 @@ fn suspending_cancels_a_run_and_resuming_repeats_it() {
     check(&[
         ("suspend, push b, lose a", "a Live: Deployed"),
         ("push b, at build, suspend", "a Live, b Canceled: Canceled"),
-        ("push b, at apply, suspend, pass", "a Replaced, b Live: Deployed"),
+        ("push b, at pre-hooks, suspend", "a Live, b Canceled: Canceled"),
         ("push b, suspend, resume", "a Live, b Canceled, b Running: Progressing"),
     ]);
 }
@@ -182,6 +191,23 @@ fn a_manual_rollback_stays_until_the_next_revision() {
         ("push b, pass, rollback a, pass, push c", &format!("{held}, c Running: Progressing")),
         ("push b, pass, rollback a, pass, retry", &format!("{held}, Retry b Running: Progressing")),
         ("push b, at verify, rollback a, pass", "a Replaced, b Canceled, Rollback a Live: ManualRollback"),
+    ]);
+}
+
+#[test]
+fn a_request_ends_the_current_run_but_a_rollback_yields_only_to_what_replaces_it() {
+    let held = "a Replaced, b Live, Rollback a";
+    check(&[
+        ("push b, at pre-hooks, retry", "a Live, b Canceled, Retry b Running: Progressing"),
+        ("push b, kill, retry", "a Live, b Running: Progressing"),
+        ("push b, at pre-hooks, rollback a", "a Live, b Canceled, Rollback a Running: Progressing"),
+        ("push b, pass, rollback a, block, suspend", &format!("{held} Running: Progressing")),
+        ("push b, pass, rollback a, push c", &format!("{held} Running: Progressing")),
+        ("push b, pass, rollback a, block, push c", &format!("{held} Canceled, c Running: Progressing")),
+        ("push b, pass, rollback a, block, edit x", &format!("{held} Canceled, Spec b Running: Progressing")),
+        ("push b, pass, rollback a, retry", &format!("{held} Canceled, Retry b Running: Progressing")),
+        ("push b, pass, rollback a, rollback b", &format!("{held} Canceled, Rollback b Running: Progressing")),
+        ("lose a, block, push b", "a Live, Rebuild a Canceled, b Running: Progressing"),
     ]);
 }
 
@@ -214,6 +240,9 @@ fn deleting_ends_any_run_and_works_with_an_invalid_spec() {
     for events in ["push b, at pre-hooks, delete", "invalid, delete", "suspend, delete"] {
         assert_eq!(after(events).next(), Action::Remove, "{events}");
     }
+    let mut new_leader = after("push b, at pre-hooks");
+    (new_leader.activity, new_leader.app.is_deleted) = (Activity::Idle, true);
+    assert_eq!(new_leader.next(), Action::Execute);
 }
 
 #[test]

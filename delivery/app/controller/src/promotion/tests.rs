@@ -53,6 +53,7 @@ impl Model {
                 activity: Activity::Idle,
                 head: head.as_ref(),
                 lost: self.lost.as_ref(),
+                is_run_blocked: false,
                 is_disabled: false,
                 is_retry_due: true,
                 is_upkeep_due: false,

@@ -47,6 +47,9 @@ impl Run<'_> {
         if let Some(plan) = plan.filter(|_| has_started) {
             self.try_hooks(plan, Phase::SyncFail).await;
             self.note_result(Some(failure.clone()));
+            if !is_changed && let Err(error) = self.undo_preparations().boxed().await {
+                self.cx.log.warn(&error.message);
+            }
         }
         let outcome = if is_rolled_back { Outcome::RolledBack(failure) } else { Outcome::Failed(failure) };
         self.set_stage(Stage::Done(outcome.clone())).await?;
@@ -71,6 +74,7 @@ impl Run<'_> {
         let options = Options { since, unsticks: true, min_timeout: crate::DEFAULT_TIMEOUT, ..Options::default() };
         self.verifier = Verifier::new(self.cx, options);
         self.try_hooks(&plan, Phase::PreRollback).await;
+        let writing = self.lock_writes().await;
         self.make_room(&plan, &Vec::from_iter(&plan.objects)).boxed().await?;
         // One object that cannot be restored must not keep the others from it.
         let (mut targets, mut failed) = (Vec::new(), Vec::new());
@@ -90,6 +94,7 @@ impl Run<'_> {
         }
         self.storage.state.is_dirty = false;
         self.pass("rollback").await?;
+        drop(writing);
         self.verifier.wait(&self.objects, &plan, &targets).await?;
         self.try_hooks(&plan, Phase::PostRollback).await;
         Ok(())

@@ -8,7 +8,7 @@ use crate::plan::{Object, Plan, title};
 use crate::removal::{self, Removal};
 use crate::storage::Entry;
 use crate::workload::{Workload, metadata};
-use crate::{Outcome, conflicts, rules};
+use crate::{Outcome, conflicts, prerequisites, rules, tasks};
 
 impl Run<'_> {
     /// Deletes the workloads that `plan` lacks and beside which one of `objects` could not start, as after a rename.
@@ -54,6 +54,10 @@ impl Run<'_> {
         let (mut surplus, mut rest): (Vec<Entry>, Vec<Entry>) = inventory.into_iter().partition(is_surplus);
         removal::sort(&mut surplus);
         for entry in surplus {
+            if tasks::is_running_hook(self.cx, &self.objects, &entry).await {
+                rest.push(entry);
+                continue;
+            }
             let title = title(self.cx.id, &entry.key);
             match removal::delete(&self.objects, self.cx.id, &entry).await {
                 Ok(Removal::Deleted) => self.cx.line(&format!("{title} deleted")),
@@ -73,6 +77,7 @@ impl Run<'_> {
         if let Some(plan) = plan {
             self.delete_hooks(plan).await;
         }
+        self.prune(&|entry: &Entry| entry.is_hook && prerequisites::is_copy(&entry.key)).await;
         if let Some(plan) = plan.filter(|_| *outcome == Outcome::Live) {
             // Helm deletes no hook. A chart may render a Secret only for the install, and go on using it.
             let is_removed = |entry: &Entry| {
@@ -99,7 +104,8 @@ impl Run<'_> {
             let is_due = if has_failed { hook.deletes_on_failure } else { has_passed && hook.deletes_on_success };
             let entry = self.storage.state.inventory.iter().find(|entry| entry.is_hook && entry.is(&object.key));
             let result = match entry {
-                Some(entry) if is_due => {
+                // A hook that has timed out may be a migration that is still at work.
+                Some(entry) if is_due && !tasks::is_running_hook(self.cx, &self.objects, entry).await => {
                     let entry = Entry { is_adopted: false, ..entry.clone() };
                     removal::delete(&self.objects, self.cx.id, &entry).await.map(drop)
                 }
