@@ -45,6 +45,7 @@ const SERVER: &[Row] = &[
     ("GET /cox/monitor/usage?kind=Node&name=NODE", &["bootstrap node root"]),
     ("GET /cox/monitor/evidence/pod?namespace=shop&name=web", &[READERS]),
     ("GET /cox/monitor/evidence/ingresses?namespace=shop", &[READERS, "node"]),
+    ("GET /cox/monitor/evidence/ingresses?namespace=shop&canaries=true", &[READERS, "node"]),
     ("GET /cox/monitor/evidence/nodes?namespace=shop", &[READERS, "node"]),
     ("GET /cox/monitor/evidence/servers", &["node root"]),
     ("GET /cox/monitor/chaos/cluster?namespace=shop", &[WRITERS, "node"]),
