@@ -1,5 +1,7 @@
 //! `cox deploy` on a real node: good and bad versions under load, hooks, and interruptions.
 
+mod hooks;
+
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

@@ -104,6 +104,7 @@ fn an_app_is_created_rolled_back_suspended_and_deleted() {
     let words = ["app", "create", "shop", "-n", "team", "--repo", url, "--token-file", &site.file("token"), "--wait"];
     site.cox_fails(&words, "ServiceAccount app-shop exists and does not belong to this App");
     run(&mut kubectl.kubectl_command(&["delete", "namespace", "team", "--timeout=300s"])).unwrap();
+    super::waits::runs_do_not_get_stuck(&site);
 }
 
 fn settings_are_changed(site: &Site) {

@@ -10,6 +10,7 @@ mod followers;
 mod leader;
 mod outages;
 mod teams;
+mod waits;
 
 use std::process::Command;
 

@@ -3,11 +3,13 @@
 
 mod adoption;
 mod applying;
+mod canceling;
 mod hooks;
 mod migration;
 mod placeholders;
 mod plans;
 mod pod_security;
+mod prerequisites;
 mod repeats;
 mod revisions;
 mod rights;
