@@ -218,6 +218,14 @@ fn repositories_are_fetched_and_built_or_refused_with_one_cause() {
     let tags = run(curl.args(["--silent", "--noproxy", "*", &format!("{REGISTRY}/v2/team/shop/tags/list")])).unwrap();
     assert!(tags.contains(built.rsplit(':').next().unwrap()), "{tags}");
 
+    // A promotion within the namespace, to an App with another address of the repository and a registry of its own.
+    let push = json!({"repository": format!("{REGISTRY}/releases")});
+    setup.app("released", json!({"url": shop.url, "secretRef": token, "promoteOnly": true, "push": push}));
+    run(&mut setup.cluster.verb(&["app", "promote", "shop", "released"])).unwrap();
+    let (mut curl, tags) = (git.network.command("curl"), format!("{REGISTRY}/v2/releases/released/tags/list"));
+    let tags = run(curl.args(["--silent", "--noproxy", "*", &tags])).unwrap();
+    assert!(tags.contains(built.rsplit(':').next().unwrap()), "{tags}");
+
     setup.push("shop", &shop, &[("index.html", "broken")]);
     let failure = setup.fails("shop", "Dockerfile:6")["runs"][0]["failure"].take();
     assert_eq!([&failure["step"], &failure["fault"]], ["test", "Revision"]);
@@ -350,6 +358,10 @@ fn kustomizations_and_charts_are_rendered_with_secrets_only_in_secrets() {
     setup.live("oci", "2.0.0");
     assert_eq!([&setup.data("repo-base")["value"], &setup.data("oci-base")["value"]], ["1.0.0 hello", "2.0.0 "]);
     setup.live("pinned", "1.0.0");
+    let (newest, values) = (json!({"url": charts, "name": "base"}), json!({"greeting": "own"}));
+    setup.app("promoted", json!({"chart": newest, "secretRef": token, "values": values, "promoteOnly": true}));
+    run(&mut setup.cluster.verb(&["app", "promote", "repo", "promoted"])).unwrap();
+    assert_eq!(setup.data("promoted-base")["value"], "1.0.0 own");
     setup.live("remotes", &with_remotes);
     assert_eq!([&setup.data("remote")["value"], &setup.data("inflated-base")["value"]], ["1", "2.0.0 "]);
     setup.live("outside", &with_url);

@@ -10,11 +10,11 @@ use testkit::{images, wait_for};
 use super::{SHOP, Site, assert_has, hook};
 
 /// Makes the leader stop when it next starts `step`.
-fn hold(site: &Site, step: &str) {
+pub(super) fn hold(site: &Site, step: &str) {
     std::fs::write(site.file(&format!("holds/{step}")), "").unwrap();
 }
 
-fn wait_held(site: &Site, step: &str) {
+pub(super) fn wait_held(site: &Site, step: &str) {
     let reached = PathBuf::from(site.file(&format!("holds/{step}.reached")));
     let waited = wait_for(&format!("the step {step}"), 3 * TIMEOUT, || Ok(reached.exists().then_some(())));
     assert!(waited.is_ok(), "{waited:?}\n{}", site.report());

@@ -9,6 +9,7 @@ mod course;
 mod followers;
 mod leader;
 mod outages;
+mod promotion;
 mod teams;
 mod waits;
 

@@ -155,4 +155,6 @@ fn slow_builds_hold_up_only_the_builds_of_their_own_namespace() {
     cox(site, "app suspend one -n busy");
     wait(site, "busy", "app/shop", &["Deployed"]);
     cox(site, "delete apps --all -A");
+
+    super::promotion::production_runs_what_staging_has_built(site);
 }

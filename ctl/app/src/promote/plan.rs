@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn only_a_release_that_has_passed_is_taken() {
         let source = app("staging", git("https://git.example/shop"));
-        let good = vec![stored("bb", "refs/heads/main"), stored("aa", "refs/heads/main"), stored("dd", "")];
+        let good = [stored("bb", "refs/heads/main"), stored("aa", "refs/heads/main"), stored("dd", "")];
         for (count, outcome, is_dirty, revision, expected) in [
             (3, Outcome::Live, false, None, Ok("bb")),
             (3, Outcome::RolledBack, false, None, Ok("bb")),
