@@ -100,6 +100,11 @@ impl Comparison {
         self.evidence_of_failures() >= CERTAIN
     }
 
+    /// Whether it probably does. Chance alone gets there in about one of a hundred releases.
+    pub fn is_suspect(&self) -> bool {
+        self.evidence_of_failures() >= 4.0
+    }
+
     pub(crate) fn evidence_of_failures(&self) -> f64 {
         self.new.failed().exceeds(self.old.failed(), 0.01)
     }
