@@ -94,7 +94,7 @@ struct State {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Started {
     version: Version,
-    time: Instant,
+    pub time: Instant,
     number: u64,
 }
 

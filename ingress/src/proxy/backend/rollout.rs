@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use canary::Comparison;
 use futures::future::{Either, select};
 
 use super::{Attempt, Failure, Forwarded, Payload, Retries, is_error, pick_among, rewind};
@@ -17,6 +18,8 @@ use crate::table::{Backend, Endpoint};
 
 /// A canary with this many overdue attempts may be hanging.
 const MAX_OVERDUE: u64 = 3;
+/// A suspect canary gets one in this many of the requests that it could harm, so that it can clear itself.
+const SUSPECT_GETS_ONE_IN: u8 = 8;
 
 type Sent = Result<Forwarded, Failure>;
 
@@ -47,11 +50,9 @@ impl Request<'_> {
             Some(tally) => {
                 let counts = tally.read(Instant::now());
                 let is_pinned = self.session == Some(&*endpoint.id);
-                // A session's long polls are overdue on a good canary too, and must not break it.
-                let may_hang = counts.new.overdue >= MAX_OVERDUE && !is_pinned;
                 if self.is_plain_read(body) && !is_pinned {
                     self.hedge(&endpoint, &role, retries, counts.old.delay(), latest_endpoint).await
-                } else if may_hang || counts.is_failing() {
+                } else if counts.is_failing() || (!is_pinned && is_in_doubt(&counts)) {
                     self.send_to_old(retries, true, body, latest_endpoint).await
                 } else {
                     self.send_and_repeat(&endpoint, &role, retries, body, latest_endpoint).await
@@ -81,7 +82,7 @@ impl Request<'_> {
         let first = self.send_first(endpoint, role, retries.failed == 0, body).await;
         // A response keeps a body that cannot be replayed.
         if has_body && body.is_none() {
-            return first.sent;
+            return first;
         }
         self.repeat(first, endpoint, role, retries, body, latest_endpoint).await
     }
@@ -107,20 +108,20 @@ impl Request<'_> {
         retries.failed += 1;
         let second = pin!(self.send_to_old(retries, true, &mut second_body, latest_endpoint));
         match select(first, second).await {
-            Either::Left((first, _)) if is_good(&first.sent) => first.sent,
-            Either::Right((second, _)) if is_good(&second) => second,
-            Either::Left((first, second)) => first.or(second.await),
-            Either::Right((second, first)) => first.await.or(second),
+            Either::Left((sent, _)) | Either::Right((sent, _)) if is_good(&sent) => sent,
+            Either::Left((first, second)) => better(first, second.await),
+            Either::Right((second, first)) => better(first.await, second),
         }
     }
 
-    async fn send_first<'r>(
+    /// Sends the request's first attempt, which is the one that counts.
+    async fn send_first(
         self,
         endpoint: &Arc<Endpoint>,
-        role: &'r Role,
+        role: &Role,
         may_reuse: bool,
         body: &mut Option<Box<RequestBody>>,
-    ) -> First<'r> {
+    ) -> Sent {
         let Self { backend, outgoing, .. } = self;
         let (is_plain_read, repeats_errors) = (self.is_plain_read(body), self.repeats_errors(role));
         let mut counting = Counting::start(role);
@@ -136,8 +137,8 @@ impl Request<'_> {
             Ok(Forwarded { response, endpoint: Arc::clone(endpoint), in_flight: None })
         };
         let sent: Sent = sending.await;
-        counting.end(outcome(&sent));
-        First { sent, counting }
+        counting.outcome = outcome(&sent);
+        sent
     }
 
     fn repeats_errors(self, role: &Role) -> bool {
@@ -147,28 +148,28 @@ impl Request<'_> {
     /// Returns the result of the first attempt, unless it has failed and the request may be sent again.
     async fn repeat(
         self,
-        first: First<'_>,
+        first: Sent,
         endpoint: &Endpoint,
         role: &Role,
         mut retries: Retries,
         body: &mut Option<Box<RequestBody>>,
         latest_endpoint: &mut Option<SocketAddr>,
     ) -> Sent {
-        let is_retried = match &first.sent {
+        let is_retried = match &first {
             Err(failure) => retries.allow(*failure, self.backend, endpoint, &self.outgoing.request.method),
             Ok(_) => {
                 retries.failed += 1;
                 false
             }
         };
-        let is_repeated = self.repeats_errors(role) && outcome(&first.sent) == Outcome::Failure;
+        let is_repeated = self.repeats_errors(role) && outcome(&first) == Outcome::Failure;
         if !(is_retried || is_repeated) || !rewind(body) {
-            return first.sent;
+            return first;
         }
         if !is_retried {
             retries.excluded.push(endpoint.address);
         }
-        first.or(self.send_to_old(retries, role.version == Version::New, body, latest_endpoint).await)
+        better(first, self.send_to_old(retries, role.version == Version::New, body, latest_endpoint).await)
     }
 
     /// Sends the request to old endpoints, or to a canary if none can be reached. These attempts are not counted.
@@ -208,6 +209,13 @@ impl Request<'_> {
     }
 }
 
+/// Whether to keep a request from a canary that may well be good. That is no reason to move a session.
+fn is_in_doubt(counts: &Comparison) -> bool {
+    // If only POSTs fail, fewer of them lower the canary's rate of failures. It must not sink so far that it passes.
+    let is_suspect = counts.new.failures >= counts.new.requests().div_ceil(4) && counts.is_suspect();
+    counts.new.overdue >= MAX_OVERDUE || (is_suspect && fastrand::u8(..SUSPECT_GETS_ONE_IN) > 0)
+}
+
 /// How an attempt has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
@@ -230,60 +238,57 @@ fn is_good(sent: &Sent) -> bool {
     outcome(sent) == Outcome::NoFailure
 }
 
-/// A request's first attempt, which is the one that counts.
-struct First<'a> {
-    sent: Sent,
-    counting: Counting<'a>,
+/// The result of the later attempts, unless the first has a good response, the only response, or the only failure.
+fn better(first: Sent, later: Sent) -> Sent {
+    let says_more = match &later {
+        Ok(_) => false,
+        Err(failure) => *failure == Failure::NoEndpoints || (first.is_ok() && failure.is_of_endpoint()),
+    };
+    if says_more || is_good(&first) { first } else { later }
 }
 
-impl First<'_> {
-    /// The result of the later attempts, unless this one has a good response, the only response, or the only failure.
-    fn or(self, later: Sent) -> Sent {
-        let Self { sent, mut counting } = self;
-        // The canary is not to blame for a request that the old version fails too.
-        if counting.role.version == Version::New && [&sent, &later].iter().all(|it| outcome(it) == Outcome::Failure) {
-            counting.outcome = Outcome::NoFailure;
-        }
-        let says_more = match &later {
-            Ok(_) => false,
-            Err(failure) => *failure == Failure::NoEndpoints || (sent.is_ok() && failure.is_of_endpoint()),
-        };
-        if says_more || is_good(&sent) { sent } else { later }
-    }
-}
-
-/// Counts an attempt when it is dropped. One that has not ended, as when the client has left or another attempt has
-/// won, counts with its time so far and as no failure.
+/// An attempt in flight, which is counted when this is dropped. If the client has left or another attempt has won, it
+/// counts with its time so far and as no failure.
 struct Counting<'a> {
     role: &'a Role,
-    began: Instant,
-    /// One for each tally of the role, until the attempt ends.
-    in_flight: Vec<Started>,
-    duration: Option<Duration>,
+    /// One for each tally of the role.
+    started: Vec<Started>,
     outcome: Outcome,
 }
 
 impl<'a> Counting<'a> {
     fn start(role: &'a Role) -> Self {
-        let began = Instant::now();
-        let in_flight = role.tallies.iter().map(|tally| tally.start(role.version, began)).collect();
-        Self { role, began, in_flight, duration: None, outcome: Outcome::NoFailure }
-    }
-
-    /// Returns the attempt's duration. Only the first call sets that.
-    fn end(&mut self, outcome: Outcome) -> Duration {
-        self.role.tallies.iter().zip(self.in_flight.drain(..)).for_each(|(tally, started)| tally.end(&started));
-        self.outcome = outcome;
-        *self.duration.get_or_insert(self.began.elapsed())
+        let now = Instant::now();
+        let started = role.tallies.iter().map(|tally| tally.start(role.version, now)).collect();
+        Self { role, started, outcome: Outcome::NoFailure }
     }
 }
 
 impl Drop for Counting<'_> {
     fn drop(&mut self) {
-        let duration = self.end(self.outcome);
-        if self.outcome != Outcome::Uncounted {
-            let is_failure = self.outcome == Outcome::Failure;
-            self.role.tallies.iter().for_each(|tally| tally.count(self.role.version, duration, is_failure));
+        for (tally, started) in self.role.tallies.iter().zip(&self.started) {
+            tally.end(started);
+            if self.outcome != Outcome::Uncounted {
+                tally.count(self.role.version, started.time.elapsed(), self.outcome == Outcome::Failure);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suspect_canary_gets_an_eighth_of_its_share_while_it_fails_a_quarter() {
+        fastrand::seed(1);
+        for (failures, requests, expected) in [(0, 4, 800..=800), (4, 4, 50..=150), (4, 20, 800..=800)] {
+            let mut counts = Comparison::default();
+            (0..requests).for_each(|number| counts.new.count(Duration::ZERO, number < failures));
+            (0..requests * 4).for_each(|_| counts.old.count(Duration::ZERO, false));
+            assert_eq!((counts.is_suspect(), counts.is_failing()), (failures > 0, false));
+            let sent = (0..800).filter(|_| !is_in_doubt(&counts)).count();
+            assert!(expected.contains(&sent), "{failures} of {requests}: {sent}");
         }
     }
 }

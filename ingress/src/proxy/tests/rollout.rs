@@ -143,25 +143,26 @@ async fn a_request_that_cannot_be_repeated_gets_the_error_until_the_canary_is_fa
     for (method, body) in [("POST", "data"), ("PUT", &*large)] {
         let rollout = Rollout::start(failing_backend().await, Options::default()).await;
         (0..20).for_each(|_| rollout.tally.count(Version::Old, Duration::ZERO, false));
+        let (mut client, mut statuses) = (rollout.fixture.http1().await, Vec::new());
         while !rollout.counts().is_failing() {
-            let last = rollout.until_canary_had(1, method, body).await.pop().unwrap();
-            assert_eq!((last.status.as_u16(), last.body), (500, "broken".into()));
+            assert!(statuses.len() < 1000, "{:?}", rollout.counts());
+            statuses.push(client.send(method, "/a", &[], full(body.to_owned())).await.status);
         }
-        let counts = rollout.counts();
-        assert!(counts.new.failures <= 5, "{counts:?}");
+        let (counts, errors) = (rollout.counts(), statuses.iter().filter(|status| **status == 500).count() as u64);
+        assert!(errors == counts.new.failures && errors <= 5, "{errors} errors, {counts:?}");
         rollout.expect_posts_to_avoid_canary().await;
         assert_eq!(rollout.counts().new, counts.new);
     }
 }
 
 #[tokio::test]
-async fn a_request_that_both_versions_fail_is_no_failure_of_the_canary() {
+async fn a_request_that_both_versions_fail_gets_the_error_and_counts_once() {
     for old in [failing_backend().await, closing_backend("").await] {
         let rollout = Rollout::with_old(old, failing_backend().await, Options::default());
         let last = rollout.until_canary_had(2, "GET", "").await.pop().unwrap();
         assert_eq!((last.status.as_u16(), last.body), (500, "broken".into()));
         let Comparison { new, old } = rollout.counts();
-        assert_eq!((new.failures, old.failures), (0, old.requests()));
+        assert_eq!((new.failures, old.failures), (2, old.requests()));
     }
 }
 
