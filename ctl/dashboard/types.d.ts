@@ -349,6 +349,7 @@ export interface AppRun {
   trigger?: string;
   retries?: number;
   unchanged?: boolean;
+  promotedFrom?: string;
   warnings?: string[];
   /** How the first new replica does beside the old ones. */
   canary?: string;
@@ -447,6 +448,7 @@ interface Spec {
   replicas?: number | null;
   unschedulable?: boolean;
   suspend?: boolean;
+  promoteOnly?: boolean;
   /** As a Service has it. */
   selector?: Record<string, string>;
   template?: { spec?: Spec };

@@ -117,28 +117,18 @@ pub fn production_runs_what_staging_has_built(site: &Site) {
     rights_in_one_namespace_are_not_enough(site, &operator, &first);
 
     // The branch has moved on.
-    let second = repository.push("Two", &[("index.html", "version 2")]).unwrap();
+    repository.push("Two", &[("index.html", "version 2")]).unwrap();
     let log = User::new(site, "releaser", &["staging", "production"]).cox(PROMOTE).unwrap();
     assert!(log.contains("==> live") && !log.contains("==> test") && !log.contains("==> build"), "{log}");
     assert_eq!(shop(site, "production"), [&image, "version 1 in production"]);
     assert_has(&status(), &[&format!("{}  live  ", &first[..7]), "promoted from staging/shop, rolled out"]);
     assert_has(&cox(site, PROMOTE), &["already runs"]);
 
-    cox(site, "app retry shop -n staging --wait");
-    cox(site, PROMOTE);
-    assert_eq!(shop(site, "production"), [&shop(site, "staging")[0], "version 2 in production"]);
-    assert_has(&status(), &[&format!("{}  live  ", &second[..7])]);
-
     // From here on, production depends neither on staging nor on rights there.
     cox(site, "delete pods,deployments --all -n staging --force --grace-period=0");
     cox(site, "delete namespace staging");
     let has_released = || Ok((!cox(site, "get sharedimages -o name").contains("-staging-")).then_some(()));
     wait_for("staging's images to be released", TIMEOUT, has_released).unwrap();
-    operator.cox("app rollback shop -n production --wait").unwrap();
-    assert_has(
-        &status(),
-        &["rolled back to on request, promoted from staging/shop", "until the next `cox app promote"],
-    );
     operator.cox("app set shop -n production PLACE=europe").unwrap();
     assert_eq!(shop(site, "production"), [&image, "version 1 in europe"]);
 }
@@ -159,6 +149,38 @@ fn rights_in_one_namespace_are_not_enough(site: &Site, operator: &User<'_>, comm
     let is_refused = |app: &Value| app["status"].to_string().contains("which is no image of production/shop");
     site.kubectl().wait(&["-n", "production", "app/shop"], "the refusal", is_refused).unwrap();
     assert!(!cox(site, "get sharedimages -o name").contains("-production-"));
+}
+
+#[test]
+#[ignore = "long; needs root, 1 node, git, openssl, python3"]
+fn a_promotion_is_rolled_back_after_its_source_is_gone() {
+    let site = &Site::new(1);
+    site.start(1, &["server"]);
+    site.load(1, &images::shell().unwrap());
+    let repository = site.git.repository("public-promoted").unwrap();
+    let first = repository.push("One", &[("Dockerfile", DOCKERFILE), ("index.html", "version 1")]).unwrap();
+    create(site, "production", &repository, "--promote-only --env PLACE=production");
+    create(site, "staging", &repository, "--interval=1h --wait");
+    let [image, _] = shop(site, "staging");
+    repository.push("Two", &[("index.html", "version 2")]).unwrap();
+    cox(site, "app retry shop -n staging --wait");
+    cox(site, &format!("{PROMOTE} --revision {}", &first[..7]));
+    cox(site, PROMOTE);
+    assert_eq!(shop(site, "production"), [&shop(site, "staging")[0], "version 2 in production"]);
+
+    // It starts only in staging.
+    let picky = DOCKERFILE.replace("trap exit", "test $PLACE = production && exit 3; trap exit");
+    repository.push("Three", &[("Dockerfile", &picky)]).unwrap();
+    cox(site, "app retry shop -n staging --wait");
+    assert_fails(try_cox(site, PROMOTE), &["rolled back", "exits with code 3", "to drop it, run `cox app rollback"]);
+
+    cox(site, "app delete shop -n staging");
+    assert_has(&cox(site, "app set shop -n production PLACE=asia"), &["==> live"]);
+    cox(site, &format!("app rollback shop {} -n production --wait", &first[..7]));
+    let expected = ["rolled back to on request, promoted from staging/shop", "until the next `cox app promote"];
+    assert_has(&cox(site, "app status shop -n production"), &expected);
+    cox(site, "app set shop -n production PLACE=europe");
+    assert_eq!(shop(site, "production"), [&image, "version 1 in europe"]);
 }
 
 #[test]

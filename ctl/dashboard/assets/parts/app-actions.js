@@ -41,11 +41,12 @@ export function releaseChanges(objects) {
 /** Shows what the rollback would change, and asks. @param {KubeObject} app @param {Release} release */
 export async function rollBackApp(app, release) {
   const { namespace, name } = app.metadata;
+  const next = app.spec?.promoteOnly ? 'promotion' : 'commit';
   try {
     const { objects } = await get('app-changes', { namespace, name, release: release.id });
     ask(app, {
       verb: 'Roll back', done: 'Rolling back', params: { verb: 'rollback', release: release.id },
-      text: `${shortRevision(release.revision)} is deployed until the next commit. A rollback undoes no migration.`,
+      text: `${shortRevision(release.revision)} is deployed until the next ${next}. A rollback undoes no migration.`,
       extra: releaseChanges(objects),
     });
   } catch (error) {
@@ -56,7 +57,8 @@ export async function rollBackApp(app, release) {
 /** @param {KubeObject} app */
 const retry = (app) => ask(app, {
   verb: 'Retry', done: 'Retrying', params: { verb: 'retry' },
-  text: app.status?.held ? 'The newest revision is deployed again. This ends the rollback.'
+  text: app.spec?.promoteOnly ? 'The last promotion is deployed again, or after a rollback the live revision.'
+    : app.status?.held ? 'The newest revision is deployed again. This ends the rollback.'
     : 'The source is polled now, and its newest revision is deployed, even if it has failed or is live.',
 });
 

@@ -88,7 +88,9 @@ function runEntry(run, isHealthy, buttons, opened) {
   const health = run.outcome === 'Live' && !isHealthy ? 'notice' : tone;
   const steps = (run.steps ?? []).map(({ step, milliseconds }) =>
     (milliseconds == null ? `${step}…` : `${step} ${duration(milliseconds / 1000)}`));
-  const remarks = [TRIGGERS[run.trigger ?? ''], run.unchanged && 'unchanged, so nothing was applied', ...steps];
+  const cause = run.promotedFrom && run.trigger === 'Spec' ? undefined : TRIGGERS[run.trigger ?? ''];
+  const origin = run.promotedFrom && `promoted from ${run.promotedFrom}`;
+  const remarks = [cause, origin, run.unchanged && 'unchanged, so nothing was applied', ...steps];
   return h('section.card.revision', {},
     h('header', {}, h('h2', {}, `Run ${run.number} · ${shortRevision(run.revision)}`),
       h(`span.badge.${health}`, {}, healthIcon(health), outcome),

@@ -114,7 +114,8 @@ function heading({ key, kind, object, denied }) {
         key.namespace && [' in ', h('a', { href: link(path, { namespace: key.namespace }) }, key.namespace)]),
       h('div.title', {}, h('h1', {}, key.name), row && healthBadge(row.health),
         key.kind === 'App' && object?.spec?.suspend && h('span.badge.notice', {}, 'Suspended'),
-        key.kind === 'App' && object?.status?.held && h('span.badge.notice', {}, 'Rolled back until the next commit'),
+        key.kind === 'App' && object?.status?.held && h('span.badge.notice', {},
+          `Rolled back until the next ${object.spec?.promoteOnly ? 'promotion' : 'commit'}`),
         object?.metadata.deletionTimestamp && h('span.badge.notice', {}, 'Being deleted'))),
     h('div.actions', {}, kind && object && denied && actionButtons({ kind, object }, denied)),
   ];

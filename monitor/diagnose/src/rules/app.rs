@@ -28,6 +28,7 @@ views::view! {
 
     struct Spec<'a> {
         suspend: bool,
+        promote_only: bool = "promoteOnly",
     }
 
     struct Status<'a> {
@@ -60,8 +61,8 @@ views::names! {
     /// The outcomes of a run that have a wording of their own.
     enum Outcome { Running, RolledBack }
     enum Fault { Revision, Environment }
-    /// The reasons of a false Ready condition that do not come from a run.
-    enum NotReady { InvalidSpec, PollFailed, Disabled }
+    /// The reasons of a Ready condition that is not true, and that do not come from a run.
+    enum NotReady { AwaitingPromotion, InvalidSpec, PollFailed, Disabled }
 }
 
 pub(super) fn diagnose<'w>(engine: &Engine<'w>, app: &'w Object) -> Cause {
@@ -87,6 +88,9 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, app: &'w Object) -> Cause {
         (Some(ConditionStatus::True), _) => {
             return Cause::state(app, format!("{title}: {state}"), undelivered_statuses(engine, app));
         }
+        (_, Some(NotReady::AwaitingPromotion)) => {
+            return Cause::notice(app, Reason::State, with_message(format!("{title} has no release yet"), message));
+        }
         (Some(ConditionStatus::False), Some(NotReady::InvalidSpec)) => {
             let cause = Cause::broken(app, Reason::Condition, with_message("its spec is invalid", message));
             let cause = cause.with_variant(reason);
@@ -100,11 +104,12 @@ pub(super) fn diagnose<'w>(engine: &Engine<'w>, app: &'w Object) -> Cause {
         (Some(ConditionStatus::False), reason) if run.failure().is_set() && reason != Some(NotReady::Disabled) => {
             let step = format!("step {} failed", run.failure().step());
             let cause = Cause::broken(app, Reason::AppRunFailed, with_message(step, run.failure().message()));
+            let fix = if App::of(app).spec().promote_only() { "promote" } else { "push" };
             let cause = match run.failure().fault() {
                 Some(Fault::Revision) => cause
                     .with_variant(variant(run, run.failure().step()))
                     .suggest(logs)
-                    .suggest(format!("push a fix, or {}", command(engine, app, "retry"))),
+                    .suggest(format!("{fix} a fix, or {}", command(engine, app, "retry"))),
                 // Each attempt may get to another step.
                 _ => cause.with_variant(variant(run, "retried")).aside("it is retried").suggest(logs),
             };

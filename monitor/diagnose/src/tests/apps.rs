@@ -40,6 +40,7 @@ fn a_failed_or_stalled_app_is_a_problem() {
         (rolled_back(), Health::Degraded, "rolled 4f2a9c1 back (last good: b81d03e): step rollout failed: container"),
         (never_live, Health::Broken, "exits with code 1"),
         (with(rolled_back(), json!({"spec": {"suspend": true}})), Health::Notice, "is suspended"),
+        (app("Unknown", "AwaitingPromotion", json!({})), Health::Notice, "has no release yet: a message"),
         (app("False", "PollFailed", json!({})), Health::Degraded, "its source cannot be read: a message"),
         (app("Unknown", "Progressing", run(600)), Health::Progressing, "is deploying 4f2a9c1"),
         (app("Unknown", "Progressing", run(4000)), Health::Degraded, "has stalled on 4f2a9c1"),
@@ -53,6 +54,7 @@ fn a_failed_or_stalled_app_is_a_problem() {
         assert_eq!(engine(&world).problems(None).len(), usize::from(health.is_problem()), "{text}");
     }
     assert_has(&problems([rolled_back()]), "cox app logs shop");
+    assert_has(&problems([with(rolled_back(), json!({"spec": {"promoteOnly": true}}))]), "promote a fix");
 }
 
 #[test]
