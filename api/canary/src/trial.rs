@@ -50,7 +50,9 @@ impl Trial {
         self.note(elapsed, total);
         let (failures, slowness) = (total.evidence_of_failures(), self.recent.evidence_of_slowness());
         let requests = total.new.requests().saturating_add(total.old.requests());
-        if failures >= if elapsed < LONGEST { CERTAIN } else { LIKELY } {
+        let fails_alone = total.new.failures >= total.new.requests().max(2) && total.old.failures == 0;
+        let is_likely = failures >= LIKELY || (fails_alone && failures >= SUSPECT);
+        if failures >= CERTAIN || (elapsed >= LONGEST && is_likely) {
             Verdict::Worse(Fault::Fails)
         } else if elapsed >= START && self.recent.is_hanging() {
             Verdict::Worse(Fault::Hangs)

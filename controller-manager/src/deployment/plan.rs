@@ -185,7 +185,7 @@ pub fn plan(found: &Deployment, sets: Vec<Set>, sleep: Sleep, now: Timestamp) ->
     let extended = planner.awaiting_verdict();
     let judged = extended.as_ref().unwrap_or(&planner.deployment);
     let deadline = is_rollout.then(|| status::progress(judged, &mut status, &all, new, now)).flatten();
-    canary::report(&mut status, is_canary && is_rollout, now);
+    canary::report(&mut status, planner.is_held(), now);
     planner.report_fallback(&mut status, now);
     let requests = planner.requests(is_rollout);
     let mut writes = planner.writes();

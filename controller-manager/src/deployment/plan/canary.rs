@@ -9,12 +9,14 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus};
 use kube::ResourceExt;
 
 use super::{Planner, Set, total};
-use crate::deployment::{revision, rollout, status};
+use crate::deployment::revision::{self, UNPROVEN};
+use crate::deployment::{rollout, status};
 
 /// Added to the progress deadline while the canary is ready. It covers a verdict, and another after a change of leader.
 const VERDICT_SECONDS: i32 = 180;
 
-fn mark(set: &Set) -> Option<&String> {
+/// The ID of the canary that the set is, or was.
+pub(super) fn mark(set: &Set) -> Option<&String> {
     set.object.annotations().get(ANNOTATION)
 }
 
@@ -43,13 +45,32 @@ impl Planner {
             let (set, is_new) = (&self.sets[index], Some(index) == self.new);
             let Some(id) = mark(set) else { continue };
             let is_needed = self.deployment.annotations().get(ANNOTATION) == Some(id) || set.may_run();
-            if if is_new { !is_canary } else { !is_needed } {
+            if is_new && !is_canary {
+                self.set_mark(index, None);
+            } else if !is_new && !is_needed {
                 self.edit(index).annotations_mut().remove(ANNOTATION);
-                if is_new {
-                    self.restart_deadline();
-                }
             }
         }
+    }
+
+    /// Begins or ends the hold of the new set. The time before that does not count toward the progress deadline.
+    fn set_mark(&mut self, new: usize, id: Option<String>) {
+        let (is_stored, annotations) = (self.sets[new].stored_size.is_some(), self.edit(new).annotations_mut());
+        match id {
+            // `cox rollout undo` skips a set that is unproven.
+            Some(id) => annotations.extend([(ANNOTATION.to_owned(), id), (UNPROVEN.to_owned(), "true".to_owned())]),
+            None => drop(annotations.remove(ANNOTATION)),
+        }
+        if is_stored {
+            let conditions = self.deployment.status.iter_mut().filter_map(|status| status.conditions.as_mut());
+            conditions.for_each(|all| all.retain(|it| it.type_.as_deref() != Some("Progressing")));
+            self.restart_deadline();
+        }
+    }
+
+    /// Whether the new set is a canary, after this plan's writes. It stays one while the Deployment is paused.
+    pub(super) fn is_held(&self) -> bool {
+        self.new.is_some_and(|new| mark(&self.sets[new]).is_some())
     }
 
     /// Starts one new replica, and removes old ones only to make room for it. The old ones follow `replicas`.
@@ -57,7 +78,7 @@ impl Planner {
         let (new, stable) = (self.ensure_new(), self.stable());
         let id = self.deployment.annotations().get(ANNOTATION).cloned().unwrap_or_default();
         if mark(&self.sets[new]) != Some(&id) {
-            self.edit(new).annotations_mut().insert(ANNOTATION.to_owned(), id);
+            self.set_mark(new, Some(id));
         }
         for earlier in self.active_old().into_iter().filter(|index| !stable.contains(index)) {
             self.resize(earlier, 0);
@@ -108,9 +129,9 @@ impl Planner {
 }
 
 /// Says in the status whether the rollout is held, for the run that waits and for users.
-pub(super) fn report(status: &mut DeploymentStatus, is_canary: bool, now: Timestamp) {
+pub(super) fn report(status: &mut DeploymentStatus, is_held: bool, now: Timestamp) {
     let conditions = status.conditions.get_or_insert_default();
-    if is_canary {
+    if is_held {
         let message = format!(
             "The rollout stays at one new replica until its App or `cox deploy` has checked it. To go on without that \
              check, remove the annotation {ANNOTATION}."

@@ -37,7 +37,7 @@ pub(super) enum Start {
     Trial,
 }
 
-/// Whether a handover has started this set, and it has not been available since.
+/// Whether this set was started by a handover or as a canary, and has not been available outside a trial since.
 pub fn is_unproven(set: &ReplicaSet) -> bool {
     set.annotations().contains_key(UNPROVEN)
 }
@@ -56,6 +56,11 @@ impl Planner {
         status::fallback(&self.deployment)
     }
 
+    /// Whether becoming available proves the set. A canary needs a verdict.
+    fn awaits_proof(&self, index: usize) -> bool {
+        is_unproven(&self.sets[index].object) && super::canary::mark(&self.sets[index]).is_none()
+    }
+
     /// The set that served last, apart from the one at this index.
     fn last_proven(&self, except: Option<usize>) -> Option<usize> {
         let proven = (0..self.sets.len()).filter(|it| Some(*it) != except && !is_unproven(&self.sets[*it].object));
@@ -65,7 +70,7 @@ impl Planner {
     /// Updates the marks of earlier plans. It must run before the new set gets its revision.
     pub(super) fn review_handover(&mut self) -> Start {
         for index in 0..self.sets.len() {
-            if self.sets[index].surely_available() > 0 && is_unproven(&self.sets[index].object) {
+            if self.sets[index].surely_available() > 0 && self.awaits_proof(index) {
                 self.edit(index).annotations_mut().remove(UNPROVEN);
             }
         }
@@ -171,7 +176,7 @@ impl Planner {
     pub(super) fn min_ready_seconds_for(&self, index: usize) -> Option<i32> {
         let spec = &self.deployment.spec;
         let mut containers = spec.template.spec.iter().flat_map(|pod| &pod.containers);
-        let needs_time = is_unproven(&self.sets[index].object) && containers.all(|it| it.readiness_probe.is_none());
+        let needs_time = self.awaits_proof(index) && containers.all(|it| it.readiness_probe.is_none());
         spec.min_ready_seconds.max(needs_time.then_some(TRIAL_SECONDS))
     }
 

@@ -17,8 +17,8 @@ use crate::{progress, safeguards, sleep};
 pub const OUTAGE_LAG: Duration = Duration::from_secs(2);
 /// A Pod that has been ready again for fewer seconds than this may still be in a crash loop.
 const RECOVERY_SECONDS: i64 = 15;
-/// How long a pass waits for the counts of all nodes.
-const MAX_INCOMPLETE: Duration = Duration::from_secs(30);
+/// How long a pass waits for the counts of all nodes. A node that is down is no longer asked after about that time.
+const MAX_INCOMPLETE: Duration = Duration::from_secs(10);
 
 /// Whether the object is a Deployment whose Pods the release may replace. `applied` is what the cluster has, if that
 /// is known. The Deployment controller decides whether an old Pod can run beside a new one.
@@ -39,6 +39,8 @@ pub struct Replicas {
     pub is_ready: bool,
     /// Whether the new Pod has been ready for `minReadySeconds`.
     pub is_available: bool,
+    /// Whether no node or quota has room for the new Pod.
+    pub lacks_room: bool,
     pub has_ready_old: bool,
     /// Whether at least half of the old Pods are not ready, or have just crashed.
     pub has_outage: bool,
@@ -57,12 +59,15 @@ impl Replicas {
         let mut old: Vec<&Live> = sets.into_iter().flat_map(|set| progress::owned(world, set, "Pod")).collect();
         old.retain(|pod| !metadata(pod).is_terminating() && !Pod::of(pod).is_finished());
         let down = old.iter().filter(|pod| is_down(pod, now)).count();
-        let is_ready = progress::current_pods(world, deployment).into_iter().any(|pod| Pod::of(pod).is_ready());
+        let new = progress::current_pods(world, deployment);
+        let is_ready = new.iter().any(|pod| Pod::of(pod).is_ready());
+        let mut conditions = new.iter().copied().chain(current).flat_map(|it| Workload::of(it).status().conditions());
         Some(Self {
             id,
             is_ready,
             is_available: is_ready
                 && current.is_some_and(|it| Workload::of(it).status().available_replicas() > Some(0)),
+            lacks_room: conditions.any(|it| it.reason() == "Unschedulable" || it.type_() == "ReplicaFailure"),
             has_ready_old: old.iter().any(|pod| Pod::of(pod).is_ready()),
             has_outage: down > 0 && 2 * down >= old.len(),
         })
@@ -82,14 +87,16 @@ pub struct Canary {
     pub replicas: Replicas,
     pub counts: Comparison,
     pub verdict: Verdict,
-    /// Whether every node has reported at the last poll.
-    pub is_complete: bool,
     /// When a crash was seen that the old Pods may still share.
     pub crashed: Option<Instant>,
     /// For how long the replica has been ready in all.
     pub ready_time: Duration,
     /// For how long it has been available without a break.
     available_time: Duration,
+    /// The `ready_time` of the last poll to which every node responded.
+    complete_at: Option<Duration>,
+    /// Whether an old Pod has been ready while the new one was.
+    had_ready_old: bool,
     trial: Trial,
 }
 
@@ -99,7 +106,8 @@ impl Canary {
             replicas,
             counts: Comparison::default(),
             verdict: Verdict::Undecided,
-            is_complete: false,
+            complete_at: None,
+            had_ready_old: false,
             crashed: None,
             ready_time: Duration::ZERO,
             available_time: Duration::ZERO,
@@ -118,27 +126,32 @@ impl Canary {
         }
         let stays_available = replicas.is_available && self.replicas.is_available;
         self.available_time = if stays_available { self.available_time + elapsed } else { Duration::ZERO };
+        self.had_ready_old |= replicas.is_ready && replicas.has_ready_old;
         self.replicas = replicas;
     }
 
     /// Records the proxies' counts, which are absent until one has had a request.
     pub fn judge(&mut self, counts: Option<&Comparison>, is_complete: bool) {
-        if let Some(counts) = counts {
+        // The sum shrinks if a node with traffic has not responded, or has restarted.
+        let requests = |counts: &Comparison| counts.new.requests().saturating_add(counts.old.requests());
+        if let Some(counts) = counts.filter(|counts| is_complete || requests(counts) >= requests(&self.counts)) {
             self.counts = counts.clone();
         }
-        (self.verdict, self.is_complete) = (self.trial.judge(self.ready_time, &self.counts), is_complete);
+        self.complete_at = is_complete.then_some(self.ready_time).or(self.complete_at);
+        self.verdict = self.trial.judge(self.ready_time, &self.counts);
     }
 
     /// Whether it works and the old replicas do not, so that the rollout should not wait.
     pub fn is_a_fix(&self) -> bool {
-        let serves_alone = !self.replicas.has_ready_old && self.available_time >= OUTAGE_LAG;
+        let serves_alone = !self.had_ready_old && self.available_time >= OUTAGE_LAG;
         self.replicas.is_available && (serves_alone || self.verdict == Verdict::Better)
     }
 
     /// Whether nothing speaks against it, and it has been available for `quiet`.
     pub fn has_passed(&self, quiet: Duration) -> bool {
+        let incomplete = self.ready_time.saturating_sub(self.complete_at.unwrap_or_default());
         let is_judged = matches!(self.verdict, Verdict::Idle | Verdict::NoWorse | Verdict::Better)
-            && (self.is_complete || self.ready_time >= MAX_INCOMPLETE);
+            && ((self.complete_at.is_some() && incomplete.is_zero()) || incomplete >= MAX_INCOMPLETE);
         self.crashed.is_none()
             && (self.is_a_fix() || (is_judged && self.replicas.is_available && self.available_time >= quiet))
     }
@@ -202,7 +215,8 @@ mod tests {
 
     #[test]
     fn missing_counts_delay_a_pass_and_an_outage_of_the_old_version_hastens_it() {
-        assert_eq!(passes_at(false, |_, healthy| healthy), Some(30));
+        assert_eq!(passes_at(false, |_, healthy| healthy), Some(10));
+        assert_eq!(passes_at(true, |second, it| Replicas { has_ready_old: second < 3, ..it }), Some(8));
         assert_eq!(passes_at(false, |_, it| Replicas { has_ready_old: false, ..it }), Some(2));
     }
 }

@@ -30,6 +30,7 @@ mod regressions;
 mod removal;
 mod repeats;
 mod rights;
+mod route_errors;
 mod rules;
 mod run;
 mod safeguards;

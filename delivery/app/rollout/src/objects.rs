@@ -106,7 +106,7 @@ impl<'a> Objects<'a> {
         Ok(())
     }
 
-    /// Makes later applies hold nothing.
+    /// Forgets all holds. A Deployment in the cluster stays held until it is applied again.
     pub fn release_all(&self) {
         self.held.lock().clear();
     }

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use diagnose::{Cause, Engine, Key, World};
+use views::core::v1::Service;
 
 use crate::plan::{Object, Plan};
 use crate::progress::WORKLOADS;
+use crate::safeguards;
 
 /// The App before a release was applied.
 #[derive(Default)]
@@ -18,15 +20,23 @@ pub struct Before {
     pub problems: Vec<String>,
     /// The kinds of the objects that the release removes. A new object of such a kind may be a renamed one.
     pub removed_kinds: BTreeSet<String>,
-    /// See [`has_same_routes`].
-    pub has_same_routes: bool,
+    /// Whether the App's Ingresses failed many requests already.
+    pub had_route_errors: bool,
+    /// See [`backends`].
+    pub backends: Option<BTreeSet<Key>>,
 }
 
-/// Whether requests reach the Pods in the same way in both releases. If not, the release can break old Pods too.
-pub fn has_same_routes(plan: &Plan, previous: &Plan) -> bool {
-    let is_route = |object: &&Object| object.is("", "Service") || object.key.group.ends_with("networking.k8s.io");
-    let is_kept = |object: &Object| previous.objects.iter().any(|old| old.body == object.body);
-    plan.objects.iter().filter(is_route).all(is_kept)
+/// The workloads that the release changes, and that requests can reach through its Services. Through them it can make
+/// old Pods fail too. `None` if it changes the way of the requests itself.
+pub fn backends(plan: &Plan, previous: &Plan) -> Option<BTreeSet<Key>> {
+    let is_changed = |object: &&Object| !previous.objects.iter().any(|old| old.body == object.body);
+    let is_route = |object: &Object| object.is("", "Service") || object.key.group.ends_with("networking.k8s.io");
+    let is_served = |object: &&Object| {
+        let mut services = plan.objects.iter().filter(|it| it.is("", "Service"));
+        services.any(|it| safeguards::selects(Service::of(&it.body), object.workload().spec().template()))
+    };
+    let changed: Vec<&Object> = plan.objects.iter().filter(is_changed).collect();
+    (!changed.iter().copied().any(is_route)).then(|| changed.into_iter().filter(is_served).map(key).collect())
 }
 
 impl Before {

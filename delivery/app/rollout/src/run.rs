@@ -23,7 +23,7 @@ use crate::safeguards::Safeguard;
 use crate::storage::{Attempt, Entry, LastResult, Stage, Storage, Stored};
 use crate::verify::{Options, Target, Verifier};
 use crate::workload::metadata;
-use crate::{Context, Outcome, canaries, checks, mistakes, published, rights, sleep};
+use crate::{Context, Outcome, canaries, checks, mistakes, published, rights, route_errors, sleep};
 
 /// How many tolerated problems the state keeps.
 const MAX_PROBLEMS: usize = 200;
@@ -343,7 +343,9 @@ impl<'a> Run<'a> {
         let (client, namespace) = (self.cx.client, self.cx.id.namespace.as_str());
         let before =
             OptionFuture::from(has_baseline.then(|| diagnose_fetch::snapshot(client, Some(namespace), namespace)));
-        let (entries, before) = futures::future::join(check, before).await;
+        let recent = jiff::Timestamp::now().as_second() - 60;
+        let errors = OptionFuture::from(has_baseline.then(|| route_errors::since(self.cx, plan, recent).boxed()));
+        let (entries, before, errors) = futures::future::join3(check, before, errors).await;
         let entries = rights::review(self.cx, &self.objects, &all, entries).boxed().await?;
         published::check(self.cx, plan, self.frees_ports(plan)).boxed().await?;
         self.record(entries);
@@ -359,7 +361,8 @@ impl<'a> Run<'a> {
             objects: previous.iter().flat_map(|plan| &plan.objects).map(regressions::key).collect(),
             problems: state.problems.clone(),
             removed_kinds: state.inventory.iter().filter(is_removed).map(|entry| entry.key.kind.clone()).collect(),
-            has_same_routes: previous.is_some_and(|previous| regressions::has_same_routes(plan, previous)),
+            had_route_errors: errors.iter().flatten().any(|it| route_errors::are_frequent(it.errors, it.requests)),
+            backends: previous.and_then(|previous| regressions::backends(plan, previous)),
         };
         self.verifier.options = Options {
             since: state.attempt.as_ref().map_or(0, |attempt| attempt.started),
@@ -416,10 +419,13 @@ impl<'a> Run<'a> {
             }
             self.verifier.canaries.start_wave(final_wave == Some(wave) && !has_later_steps);
             for object in objects {
-                if has_canaries && canaries::is_candidate(object, applied) {
+                let is_tried = has_canaries && canaries::is_candidate(object, applied);
+                if is_tried {
                     self.objects.hold(object, self.id);
                 }
-                targets.extend(self.apply_one(plan, object, mode).await?);
+                let target = self.apply_one(plan, object, mode).await?;
+                target.iter().filter(|_| is_tried).for_each(|target| self.verifier.canaries.add(target));
+                targets.extend(target);
             }
             drop(writing);
             self.enter(Step::Rollout);

@@ -113,13 +113,17 @@ fn is_exclusive(pod: PodSpec<'_>) -> bool {
         || !pod.affinity().pod_anti_affinity().required_during_scheduling_ignored_during_execution().is_empty()
 }
 
+/// Whether the Service selects the template's Pods.
+pub fn selects(service: Service<'_>, template: PodTemplateSpec<'_>) -> bool {
+    let (selector, labels) = (service.spec().selector(), template.metadata().labels());
+    !selector.is_empty() && selector.iter().all(|(label, value)| labels.get(label) == Some(value))
+}
+
 /// The container and the port number that the Service's first TCP port leads to, if it selects the template's Pods.
 fn served_port(template: PodTemplateSpec<'_>, service: Service<'_>) -> Option<(usize, i64)> {
-    let (spec, labels) = (service.spec(), template.metadata().labels());
-    let selector = spec.selector();
-    let selects = !selector.is_empty() && selector.iter().all(|(label, value)| labels.get(label) == Some(value));
+    let spec = service.spec();
     // A headless Service often has a port only for the sake of form.
-    if !selects || spec.cluster_ip() == "None" || spec.publish_not_ready_addresses() == Some(true) {
+    if !selects(service, template) || spec.cluster_ip() == "None" || spec.publish_not_ready_addresses() == Some(true) {
         return None;
     }
     let port = spec.ports().iter().find(|port| matches!(port.protocol(), "" | "TCP"))?;

@@ -23,7 +23,7 @@ use crate::regressions::{self, Before};
 use crate::safeguards::Safeguard;
 use crate::sleep::Rollouts;
 use crate::workload::{Workload, metadata};
-use crate::{Context, findings, host_ports, logs};
+use crate::{Context, findings, host_ports, logs, route_errors};
 
 /// Some of `diagnose`'s rules depend on the time alone.
 const TICK: Duration = Duration::from_secs(1);
@@ -145,15 +145,19 @@ impl<'a> Verifier<'a> {
     /// Waits until the workloads among `targets` are ready or complete.
     pub async fn wait(&mut self, objects: &Objects<'_>, plan: &Plan, targets: &[Target<'_>]) -> Result<()> {
         let workloads: Vec<&Target> = targets.iter().filter(|target| target.is_workload()).collect();
-        self.follow(&workloads).await?;
+        // A hook may run while new replicas serve, or wait for their rollouts.
+        let tried = self.canaries.targets(plan);
+        self.follow(&Vec::from_iter(workloads.iter().copied().chain(&tried))).await?;
         let timeout = self.cx.timeout().max(self.options.min_timeout);
         let deadline = Instant::now() + timeout;
         let measured = self.canaries.measured();
         loop {
-            let are_known = self.observe_canaries(objects, &workloads);
+            let tried: Vec<&Target> = tried.iter().filter(|target| objects.is_held(target.object)).collect();
+            let are_known = self.observe_canaries(&tried);
             let is_strict = self.options.is_strict && self.canaries.is_settling();
             let pending = self.examine(objects, plan, &workloads, is_strict).await?;
-            self.judge_canaries(objects, plan, &workloads, are_known).await?;
+            self.note_calm(&workloads);
+            self.judge_canaries(objects, plan, &tried, are_known).await?;
             self.report_obstacle(plan, pending.as_ref());
             let Some((target, look)) = pending else { return Ok(()) };
             let deadline = deadline + self.canaries.measured().saturating_sub(measured);
@@ -172,8 +176,8 @@ impl<'a> Verifier<'a> {
         let all: Vec<&Target> = targets.iter().filter(is_examined).collect();
         let workloads: Vec<&Target> = all.iter().copied().filter(|target| target.is_workload()).collect();
         self.follow(&all).await?;
-        let settle = self.canaries.remaining(self.cx.settle());
-        let (mut end, deadline) = (Instant::now() + settle, Instant::now() + settle + self.cx.timeout());
+        let (settle, start) = (self.cx.settle(), Instant::now());
+        let (mut end, deadline) = (start + self.canaries.remaining(settle), start + settle + self.cx.timeout());
         let mut crashes = self.crashes(&workloads);
         if self.options.is_strict {
             let unwatched = crashes.iter().filter(|(id, _)| !self.canaries.is_watched(id));
@@ -184,6 +188,11 @@ impl<'a> Verifier<'a> {
             let before = std::mem::replace(&mut crashes, self.crashes(&workloads));
             if crashes.iter().any(|(id, count)| *count > before.get(id).copied().unwrap_or(0)) {
                 end = deadline.min(Instant::now() + settle);
+            }
+            // `diagnose` blames a Pod for an Ingress's errors only after it has served for a while.
+            let is_early = (end..start + settle).contains(&Instant::now()) && pending.is_none();
+            if is_early && !route_errors::since(self.cx, plan, self.options.since).await.is_empty() {
+                end = start + settle;
             }
             let is_over = pending.is_none() && Instant::now() >= end;
             // Asking the nodes and reading custom resources takes requests, so it is done once.
@@ -223,6 +232,10 @@ impl<'a> Verifier<'a> {
         look.is_missing = false;
         if target.is_workload() && metadata(live).generation().unwrap_or(0) >= target.generation {
             look.progress = progress::of(live, target.object.hook.is_some());
+            // Its status can look complete while an old Pod is replaced, or while it is paused.
+            if self.canaries.holds(&target.key) {
+                look.progress = Progress::Waiting("one new replica runs first".to_owned());
+            }
             look.replicas = Workload::of(live).spec().replicas();
             let pods = progress::current_pods(world, live);
             let set = progress::current_set(world, live);
@@ -603,7 +616,7 @@ impl<'a> Verifier<'a> {
         !findings::is_external(cause)
             && !findings::belongs_to_crash(chain, cause)
             && !is_contested
-            && !(cause.reason == Reason::RouteErrors && self.canaries.explains_errors(self.before.has_same_routes))
+            && !(cause.reason == Reason::RouteErrors && self.canaries.explains_errors(&self.before))
             && self.before.is_worse(chain, cause, now())
     }
 

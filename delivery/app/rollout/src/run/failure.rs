@@ -43,6 +43,8 @@ impl Run<'_> {
                 self.cx.log.warn("the old Pods keep running beside one new replica, until the next release");
             }
         }
+        // The wait for a hook must not let a failed replica pass.
+        self.objects.release_all();
         let has_started = is_changed || self.attempt().is_some_and(|attempt| !attempt.failed_hooks.is_empty());
         if let Some(plan) = plan.filter(|_| has_started) {
             self.try_hooks(plan, Phase::SyncFail).await;

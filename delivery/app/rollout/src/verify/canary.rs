@@ -14,6 +14,8 @@ use crate::error::{self, Error, Result};
 use crate::objects::Objects;
 use crate::plan::Plan;
 use crate::progress::{Container, Progress};
+use crate::regressions::Before;
+use crate::route_errors;
 use crate::workload::{Workload, metadata};
 
 /// How often the proxies' counts are read.
@@ -34,6 +36,9 @@ const MAX_MEASURED: Duration = Duration::from_secs(180);
 pub struct Canaries {
     /// Whether only the settling time follows this wave, so that it can begin with the new replicas.
     is_last: bool,
+    /// The Deployments that were applied with a hold, each with its title, UID and generation.
+    tried: BTreeMap<Key, (String, String, i64)>,
+    /// Those that their controller holds.
     held: BTreeMap<Key, Canary>,
     passed: BTreeSet<Key>,
     /// For how long all new replicas have been ready. The wave's timeout does not count that.
@@ -44,8 +49,8 @@ pub struct Canaries {
     watched: BTreeSet<String>,
     /// The settling time that earlier waves have used.
     spent: Duration,
-    /// Whether the old version failed requests too, so that the Ingress's errors say nothing about the release.
-    has_shared_errors: bool,
+    /// The Deployments that have passed with requests, and whether their old version failed many.
+    compared: BTreeMap<Key, bool>,
     observed: Option<Instant>,
     polled: Option<Instant>,
     shown: Option<Instant>,
@@ -56,7 +61,20 @@ pub struct Canaries {
 impl Canaries {
     /// Forgets the wave before.
     pub fn start_wave(&mut self, is_last: bool) {
-        *self = Self { is_last, spent: self.spent, has_shared_errors: self.has_shared_errors, ..Self::default() };
+        *self = Self { is_last, spent: self.spent, compared: std::mem::take(&mut self.compared), ..Self::default() };
+    }
+
+    /// Adds a Deployment that was applied with a hold.
+    pub fn add(&mut self, target: &Target<'_>) {
+        self.tried.insert(target.key.clone(), (target.object.title.clone(), target.uid.clone(), target.generation));
+    }
+
+    pub(super) fn targets<'p>(&self, plan: &'p Plan) -> Vec<Target<'p>> {
+        let target = |(key, (title, uid, generation)): (&Key, &(String, String, i64))| {
+            let object = plan.objects.iter().find(|object| object.title == *title)?;
+            Some(Target { object, key: key.clone(), uid: uid.clone(), generation: *generation })
+        };
+        self.tried.iter().filter_map(target).collect()
     }
 
     pub fn measured(&self) -> Duration {
@@ -85,9 +103,12 @@ impl Canaries {
         self.watched.contains(container)
     }
 
-    /// Whether errors that the Ingress reports are left to the comparison.
-    pub(super) fn explains_errors(&self, keeps_routes: bool) -> bool {
-        self.is_holding() || (self.has_shared_errors && keeps_routes)
+    /// Whether errors that the Ingress reports say nothing about the release: the old version had them too, and either
+    /// they began before the release, or nothing else in it can have caused them.
+    pub(super) fn explains_errors(&self, before: &Before) -> bool {
+        let are_compared = |backends: &BTreeSet<Key>| backends.iter().all(|key| self.compared.contains_key(key));
+        let is_outage = before.had_route_errors || before.backends.as_ref().is_some_and(are_compared);
+        self.is_holding() || (is_outage && self.compared.values().any(|has_failed| *has_failed))
     }
 
     /// What remains of the settling time. A fifth always follows the rollout, for what shows only without old Pods.
@@ -117,10 +138,10 @@ fn is_due(last: &mut Option<Instant>, interval: Duration) -> bool {
 
 impl Verifier<'_> {
     /// Reads the state of the held Deployments from the watches. Returns whether their controller has seen them all.
-    pub(super) fn observe_canaries(&mut self, objects: &Objects<'_>, workloads: &[&Target<'_>]) -> bool {
+    pub(super) fn observe_canaries(&mut self, tried: &[&Target<'_>]) -> bool {
         let elapsed = self.canaries.observed.replace(Instant::now()).map_or(Duration::ZERO, |last| last.elapsed());
         let mut are_known = true;
-        for target in workloads.iter().filter(|target| objects.is_held(target.object)) {
+        for target in tried {
             let world = self.observer.world(&target.key.namespace);
             let live = world.get(&target.key).filter(|live| {
                 metadata(live).generation() >= Some(target.generation) && Workload::of(live).is_observed()
@@ -146,11 +167,9 @@ impl Verifier<'_> {
         &mut self,
         objects: &Objects<'_>,
         plan: &Plan,
-        workloads: &[&Target<'_>],
+        tried: &[&Target<'_>],
         are_known: bool,
     ) -> Result<()> {
-        self.note_calm(workloads);
-        let tried: Vec<&Target> = workloads.iter().copied().filter(|target| objects.is_held(target.object)).collect();
         if tried.is_empty() {
             return Ok(());
         }
@@ -158,7 +177,7 @@ impl Verifier<'_> {
         if has_served && is_due(&mut self.canaries.polled, POLL) {
             self.poll().await;
         }
-        for target in &tried {
+        for target in tried {
             if let Some(fault) = self.canaries.held.get(&target.key).and_then(Canary::fault) {
                 self.cx.log.canary(&format!("{} was stopped at one new replica: {fault}", target.object.title));
                 let look = self.look(target);
@@ -169,7 +188,12 @@ impl Verifier<'_> {
             }
         }
         let quiet = self.canaries.quiet(self.cx.settle());
-        let have_passed = are_known && self.canaries.held.values().all(|canary| canary.has_passed(quiet));
+        // A replica without room may need that of another Deployment's rollout, so nothing waits for it.
+        let lacks_room =
+            |target: &&Target| self.canaries.held.get(&target.key).is_some_and(|it| it.replicas.lacks_room);
+        let placed: Vec<&Target> = tried.iter().copied().filter(|target| !lacks_room(target)).collect();
+        let has_passed = |target: &&Target| self.canaries.held.get(&target.key).is_none_or(|it| it.has_passed(quiet));
+        let have_passed = are_known && !placed.is_empty() && placed.iter().all(has_passed);
         let is_examined = |target: &&Target| {
             self.canaries.held.get(&target.key).is_some_and(|it| it.replicas.is_available && !it.replicas.has_outage)
         };
@@ -177,25 +201,28 @@ impl Verifier<'_> {
         if have_passed || self.has_problem(&examined) {
             self.diagnose(objects, plan, &examined, false).await?;
         }
-        self.show_canaries(&tried, have_passed);
+        self.show_canaries(if have_passed { &placed } else { tried }, have_passed);
         if have_passed {
-            for target in &tried {
-                objects.release(plan, target.object).boxed().await?;
-            }
-            let held = std::mem::take(&mut self.canaries.held);
-            if !self.canaries.is_last && !held.is_empty() {
+            if !self.canaries.is_last && placed.iter().any(|target| self.canaries.holds(&target.key)) {
                 self.canaries.spent += quiet;
             }
-            self.canaries.has_shared_errors |= held.values().any(|canary| canary.counts.old.failures > 0);
-            self.canaries.passed.extend(held.into_keys());
+            for target in placed {
+                objects.release(plan, target.object).boxed().await?;
+                let Some(Canary { counts, .. }) = self.canaries.held.remove(&target.key) else { continue };
+                self.canaries.passed.insert(target.key.clone());
+                if counts.new.requests() > 0 {
+                    let has_failed = route_errors::are_frequent(counts.old.failures, counts.old.requests());
+                    self.canaries.compared.insert(target.key.clone(), has_failed);
+                }
+            }
         }
         Ok(())
     }
 
     /// Starts the settling time when every workload is ready, or its new replica is.
-    fn note_calm(&mut self, workloads: &[&Target<'_>]) {
+    pub(super) fn note_calm(&mut self, workloads: &[&Target<'_>]) {
         let Canaries { held, passed, calm_since, .. } = &self.canaries;
-        if held.is_empty() && passed.is_empty() {
+        if !workloads.iter().any(|target| held.contains_key(&target.key) || passed.contains(&target.key)) {
             return;
         }
         let is_calm = workloads.iter().all(|target| match held.get(&target.key) {
