@@ -8,8 +8,9 @@ use diagnose_fetch::{AppHealth, AppState, Question, Verdicts};
 use json::Value;
 use tokio::time::timeout;
 
-/// For the lists of objects, and again for the nodes' reports. A silent node must not hold up a listing.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// For the lists of objects, and again for the nodes' reports. It is longer than a server waits for a silent node,
+/// twice, so that the other nodes' reports still count.
+const TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The health of some Apps.
 pub struct Examined {

@@ -106,18 +106,28 @@ fn the_list_follows_the_apps_health(site: &Site) {
         });
         listed.unwrap()
     };
-    wait("app list -A", "healthy");
-    cox("create role apps --verb=list --resource=apps.delivery.coxswain.io");
-    cox("create serviceaccount guest");
-    cox("create rolebinding apps --role=apps --serviceaccount=default:guest");
-    let mut config: Value = serde_json::from_str(&cox("config view --raw --minify -o json")).unwrap();
-    config["users"][0]["user"] = serde_json::json!({"token": cox("create token guest").trim()});
-    std::fs::write(site.file("guest"), config.to_string()).unwrap();
+    assert_has(&wait("app list -A", "broken"), &["Service default/unused has no selector"]);
     cox("app suspend shop");
     site.wait_status("the suspension", |status| status["conditions"][1]["reason"] == "Suspended");
-    wait(&format!("app list --kubeconfig {}", site.file("guest")), "unknown");
+    cox(r#"patch service/unused --type=merge -p {"spec":{"selector":{"app":"web"}}}"#);
     cox("scale deployment/web --replicas=0");
     wait("app list", "stopped");
+
+    let serve = r#"{"name":"web","command":["httpd","-f","-p","80"]}"#;
+    cox(&format!(
+        r#"patch deployment/web -p {{"spec":{{"replicas":1,"template":{{"spec":{{"containers":[{serve}]}}}}}}}}"#
+    ));
+    cox("create role apps --verb=list --resource=apps.delivery.coxswain.io");
+    for (user, role, health) in [("reader", "--clusterrole=view", "healthy"), ("guest", "--role=apps", "unknown")] {
+        cox(&format!("create serviceaccount {user}"));
+        cox(&format!("create rolebinding {user} {role} --serviceaccount=default:{user}"));
+        let mut config: Value = serde_json::from_str(&cox("config view --raw --minify -o json")).unwrap();
+        config["users"][0]["user"] = serde_json::json!({"token": cox(&format!("create token {user}")).trim()});
+        std::fs::write(site.file(user), config.to_string()).unwrap();
+        wait(&format!("app list --kubeconfig {}", site.file(user)), health);
+    }
+
+    cox("scale deployment/web --replicas=0");
     cox("set image deployment/web *=INVALID");
     cox("scale deployment/web --replicas=1");
     assert_has(&wait("app list", "broken"), &["Deployment web: 0 of 1 Pod is ready"]);
