@@ -34,7 +34,7 @@ pub async fn run(args: &PromoteArgs, session: &Session) -> Result<()> {
     if args.revision.is_none() {
         plan::newer_failure(&source.id, &source_status, release).iter().for_each(|text| note(text));
     }
-    let promotion = plan::promotion(&source.id, release, jiff::Timestamp::now().to_string());
+    let promotion = plan::promotion(&source.id, release, args.revision.as_deref(), jiff::Timestamp::now().to_string());
     let revision = short(&promotion.revision);
     match plan::repeated(&target, &status, &promotion).map(|run| run.outcome) {
         Some(Outcome::Live) => return print(&format!("app {name} already runs {revision} from {}\n", source.id)),

@@ -77,12 +77,13 @@ pub fn newer_failure(source: &Id, status: &Status, release: &Stored) -> Option<S
     ))
 }
 
-/// The value of `spec.promotion`.
-pub fn promotion(source: &Id, release: &Stored, now: String) -> Promotion {
+/// The value of `spec.promotion`. `revision` may name an earlier commit that gave the source the same release. A later
+/// one may differ for the target, which has manifests of its own.
+pub fn promotion(source: &Id, release: &Stored, revision: Option<&str>, now: String) -> Promotion {
     Promotion {
         namespace: source.namespace.clone(),
         name: source.name.clone(),
-        revision: release.revision.id.clone(),
+        revision: revision.and_then(|start| release.matching(start)).unwrap_or(&release.revision.id).to_owned(),
         reference: release.revision.reference.clone(),
         images: release.images.iter().map(|image| Image { promoted_from: None, ..image.clone() }).collect(),
         requested_at: now,
@@ -169,9 +170,17 @@ mod tests {
     }
 
     #[test]
+    fn a_named_commit_is_promoted_although_a_later_one_has_the_same_release() {
+        let (mut release, later) = (stored("aa", ""), Revision { id: "bb".into(), ..Revision::default() });
+        release.rename(&Release { revision: later, ..Release::default() });
+        let promoted = |revision| promotion(&Id::default(), &release, revision, String::new()).revision;
+        assert_eq!([promoted(None), promoted(Some("a"))], ["bb", "aa"]);
+    }
+
+    #[test]
     fn a_promotion_is_repeated_only_while_its_run_is_the_newest() {
         let source = Id { namespace: "staging".into(), name: "shop".into() };
-        let of = |revision: &str, now: &str| promotion(&source, &stored(revision, "refs/heads/main"), now.into());
+        let of = |revision: &str, now: &str| promotion(&source, &stored(revision, "refs/heads/main"), None, now.into());
         let target = app("production", json!({"url": "https://git.example/shop", "promotion": of("aa", "earlier")}));
         let run = Run { spec_hash: target.spec_hash.clone(), outcome: Outcome::Live, ..Run::default() };
         let state = State { request: of("aa", "earlier").request(), ..State::default() };

@@ -44,7 +44,12 @@ impl Stored {
 
     /// Whether its revision, or one with the same objects, starts with `prefix`.
     pub fn matches(&self, prefix: &str) -> bool {
-        self.aliases.iter().chain([&self.revision.id]).any(|id| id.starts_with(prefix))
+        self.matching(prefix).is_some()
+    }
+
+    /// The newest of those revisions that starts with `prefix`.
+    pub fn matching(&self, prefix: &str) -> Option<&str> {
+        std::iter::once(&self.revision.id).chain(&self.aliases).map(String::as_str).find(|id| id.starts_with(prefix))
     }
 
     /// Whether deploying `release` would repeat this one.
