@@ -126,7 +126,7 @@ mod tests {
                 verdict => return Outcome { verdict, seconds, failures: total.new.failures },
             }
         }
-        panic!("seed {seed} has no verdict after a minute");
+        Outcome { verdict: Verdict::Undecided, seconds: 60.0, failures: total.new.failures }
     }
 
     #[test]

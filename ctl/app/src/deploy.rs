@@ -101,7 +101,7 @@ async fn execute(args: &Args, client: &Client, input: &Input, progress: &Progres
     // No controller goes on with an unfinished run, so it is undone here.
     let is_unfinished = match &outcome {
         Outcome::Canceled => true,
-        Outcome::Failed(failure) => failure.fault == Fault::Environment,
+        Outcome::Failed(failure) => failure.fault == Fault::Environment || cx.cancel.is_cancelled(),
         Outcome::Live | Outcome::RolledBack(_) | Outcome::Superseded(_) => false,
     };
     let mut is_restored = false;

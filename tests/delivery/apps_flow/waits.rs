@@ -60,7 +60,7 @@ pub fn runs_do_not_get_stuck(site: &Site) {
     assert_has(&cox("app suspend first"), &["waiting for Job migrate, which is still running"]);
     assert_has(&cox("app status first"), &["cox delete job migrate -n first"]);
     // The container's end may cut the connection.
-    drop(command("exec job/migrate -- touch /tmp/go").output().unwrap());
+    drop(kubectl.kubectl(&["exec", "-n", "first", "job/migrate", "--", "touch", "/tmp/go"]));
     wait("app/first", "the run to end", &|app| outcomes(app) == "Live Canceled Canceled");
     wait("job/migrate", "to be complete", &|job| job["status"]["succeeded"] == 1);
     assert_eq!(cox("logs job/migrate"), "mode=new\n");

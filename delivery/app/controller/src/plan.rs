@@ -144,8 +144,12 @@ fn why_cancel(facts: &Facts<'_>, run: &Run) -> Option<&'static str> {
     if app.wanted_rollback(status).is_some() {
         return Some("a rollback was requested");
     }
-    // Canceling a rollback would bring back the version that the user has rejected.
-    if app.spec.suspend && run.trigger != Trigger::Rollback {
+    // Canceling a rollback may bring back the version that the user has rejected.
+    let is_rollback = run.trigger == Trigger::Rollback;
+    if is_rollback && !facts.is_run_blocked {
+        return None;
+    }
+    if app.spec.suspend && !is_rollback {
         return Some("the App was suspended");
     }
     // Until the poll has succeeded, no run could take this one's place.

@@ -140,6 +140,7 @@ fn parse(id: &Id, mut body: Value, seed: &str, warnings: &mut Vec<String>) -> Re
     let name = if given.name().is_empty() { prefix.clone() } else { given.name().to_owned() };
     let invalid = |problem: String| Error::revision(format!("{kind} {name}: {problem}"));
     let hook = hooks::parse(given.annotations(), warnings);
+    warnings.extend(crate::prerequisites::mistake(given));
     let wave = hooks::wave(given.annotations(), hook.is_some(), warnings).map_err(invalid)?;
     if hook.is_some() && !prefix.is_empty() && given.name().is_empty() {
         body["metadata"]["name"] = format!("{prefix}{}", hash(seed.as_bytes(), 4)).into();

@@ -14,6 +14,7 @@ use views::apps::v1::StatefulSet;
 use views::core::v1::{
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec, PodTemplateSpec, Service, ServiceAccount,
 };
+use views::meta::v1::ObjectMeta;
 use views::networking::v1::NetworkPolicy;
 use views::rbac::v1::RoleBinding;
 
@@ -24,11 +25,17 @@ use crate::plan::Object;
 use crate::workload::metadata;
 
 /// `"true"` or `"false"` on an object: whether it is created before the pre hooks, whatever the rules here find.
-pub const ANNOTATION: &str = "delivery.coxswain.io/before-hooks";
+const ANNOTATION: &str = "delivery.coxswain.io/before-hooks";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 fn choice(object: &Object) -> Option<bool> {
     metadata(&object.body).annotations().get(ANNOTATION)?.parse().ok()
+}
+
+/// A warning about an annotation that has no effect.
+pub fn mistake(object: ObjectMeta<'_>) -> Option<String> {
+    let value = object.annotations().get(ANNOTATION).filter(|value| value.parse::<bool>().is_err())?;
+    Some(format!("the annotation {ANNOTATION} is {value:?}, but must be \"true\" or \"false\", and is ignored"))
 }
 
 /// What `user` needs among `objects`, directly or not, in their order. Workloads are left to [`backends`].

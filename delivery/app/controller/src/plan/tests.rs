@@ -195,7 +195,7 @@ fn a_manual_rollback_stays_until_the_next_revision() {
 }
 
 #[test]
-fn a_request_ends_the_current_run_but_a_rollback_yields_only_to_what_replaces_it() {
+fn a_request_ends_the_current_run_but_a_rollback_yields_only_if_it_is_blocked() {
     let held = "a Replaced, b Live, Rollback a";
     check(&[
         ("push b, at pre-hooks, retry", "a Live, b Canceled, Retry b Running: Progressing"),
@@ -205,7 +205,8 @@ fn a_request_ends_the_current_run_but_a_rollback_yields_only_to_what_replaces_it
         ("push b, pass, rollback a, push c", &format!("{held} Running: Progressing")),
         ("push b, pass, rollback a, block, push c", &format!("{held} Canceled, c Running: Progressing")),
         ("push b, pass, rollback a, block, edit x", &format!("{held} Canceled, Spec b Running: Progressing")),
-        ("push b, pass, rollback a, retry", &format!("{held} Canceled, Retry b Running: Progressing")),
+        ("push b, pass, rollback a, retry", &format!("{held} Running: Progressing")),
+        ("push b, pass, rollback a, block, retry", &format!("{held} Canceled, Retry b Running: Progressing")),
         ("push b, pass, rollback a, rollback b", &format!("{held} Canceled, Rollback b Running: Progressing")),
         ("lose a, block, push b", "a Live, Rebuild a Canceled, b Running: Progressing"),
     ]);

@@ -12,7 +12,7 @@ use super::Run;
 use crate::error::{Error, Result};
 use crate::objects::Objects;
 use crate::plan::{Object, Plan};
-use crate::storage::{Stage, Storage};
+use crate::storage::{Entry, Stage, Storage};
 use crate::tasks::{self, Wait};
 use crate::{Context, Outcome};
 
@@ -37,7 +37,7 @@ pub(super) async fn supervise(
     let stop = async {
         cx.cancel.cancelled().await;
         let lock = timeout(MAX_APPLY, writes.lock()).await;
-        if let Err(error) = end_tasks(cx, id).boxed().await {
+        if let Err(error) = end_own_tasks(cx, id).boxed().await {
             cx.log.warn(&error.message);
         }
         lock
@@ -53,7 +53,7 @@ pub(super) async fn supervise(
     Some(conclude(cx, id).boxed().await.unwrap_or(Outcome::Canceled))
 }
 
-async fn end_tasks(cx: Context<'_>, id: &str) -> Result<()> {
+async fn end_own_tasks(cx: Context<'_>, id: &str) -> Result<()> {
     let state = Storage::load(cx.client, cx.id).await?.state;
     // Otherwise the tasks are another run's.
     if state.attempt.as_ref().is_some_and(|attempt| attempt.run == id) {
@@ -110,11 +110,7 @@ impl Run<'_> {
         let starts_task =
             |it: &&Object| if it.hook.is_some() { tasks::is_task(&it.key) } else { it.is_job() && !is_manual };
         if objects.iter().any(starts_task) {
-            let ended =
-                tasks::end(self.cx, &self.objects, &tasks::all(&self.storage.state), Wait::UntilTimeout).await?;
-            if let Some(hook) = ended.running_hook {
-                return Err(Error::environment(format!("an earlier run has left hook {hook}")));
-            }
+            self.end_tasks(tasks::all(&self.storage.state)).await?;
         } else {
             self.withdraw_hooks().await;
         }
@@ -123,6 +119,20 @@ impl Run<'_> {
             attempt.passed.push(EARLIER_TASKS.to_owned());
         }
         Ok(())
+    }
+
+    /// Makes sure that a hook is not started while it runs, or while the Pod of its deleted Job is still stopping.
+    pub(super) async fn end_predecessor(&mut self, hook: &Object) -> Result<()> {
+        let mut entries = tasks::hooks(&self.storage.state);
+        entries.retain(|entry| entry.is(&hook.key));
+        self.end_tasks(entries).await
+    }
+
+    async fn end_tasks(&mut self, entries: Vec<Entry>) -> Result<()> {
+        match tasks::end(self.cx, &self.objects, &entries, Wait::UntilTimeout).await?.running_hook {
+            Some(hook) => Err(Error::environment(format!("an earlier run has left hook {hook}"))),
+            None => Ok(()),
+        }
     }
 
     /// Deletes the unfinished hooks that do not run. Returns whether one may still run.

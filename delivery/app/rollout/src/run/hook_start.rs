@@ -61,6 +61,7 @@ impl Run<'_> {
             if let Some((_, live)) = self.read(given).await?.filter(|(_, live)| is_own(live)) {
                 return Ok(Some(live));
             }
+            self.end_predecessor(given).boxed().await?;
             // An object that is also a hook is applied as that.
             let (all, mut objects) = (plan.hooks_of(phase), Vec::from_iter(&plan.objects));
             objects.retain(|object| all.iter().all(|hook| hook.key != object.key));

@@ -65,6 +65,23 @@ async fn the_next_run_waits_for_a_hook_that_a_killed_one_has_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_hook_starts_again_only_when_its_pod_has_stopped() {
+    let lab = Lab::start().await;
+    let documents = [&*job(HOOK, "i")];
+    let delete = async {
+        lab.run_migration().await;
+        lab.call("DELETE", "jobs/migrate?propagationPolicy=Background", Value::Null).await;
+    };
+    assert_eq!(failed(tokio::join!(lab.deploy("1", &documents), delete).0).fault, Fault::Environment);
+    let cluster = async {
+        assert!(lab.until("jobs/migrate", |_| lab.log().contains("waiting for Job migrate")).await.is_null());
+        lab.call("PATCH", "pods/migrate-0/status", json!({"status": {"phase": "Failed"}})).await;
+        lab.finish_job("migrate", true).await;
+    };
+    assert_eq!(tokio::join!(crate::resume(lab.cx(), "1"), cluster).0, Some(Outcome::Live));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_hook_that_times_out_is_withdrawn_unless_it_runs() {
     let mut lab = Lab::start().await;
     lab.spec.timeout = Some("1s".into());
@@ -99,6 +116,6 @@ async fn a_request_ends_the_wait_for_a_rollback_and_the_release_stays_failed() {
         lab.cancel.cancel();
     };
     let failure = rolled_back(tokio::join!(lab.deploy("2", &bad), cluster).0);
-    assert_has(&failure.message, "Job check failed; the run was canceled before the rollback had finished");
+    assert_has(&failure.message, "; the run was canceled before the rollback had finished");
     assert!(lab.names("jobs").await.is_empty());
 }

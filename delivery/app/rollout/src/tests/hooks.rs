@@ -129,13 +129,13 @@ async fn what_helm_and_argo_cd_ignore_is_a_warning() {
         ("upper-case", "helm.sh/hook: Pre-Install, helm.sh/hook-delete-policy: Hook-Succeeded"),
         ("unknown", "helm.sh/hook: 'pre-install,preupgrade'"),
         ("argo", "argocd.argoproj.io/hook: Presync"),
-        ("wave", "argocd.argoproj.io/sync-wave: first"),
+        ("wave", "argocd.argoproj.io/sync-wave: first, delivery.coxswain.io/before-hooks: always"),
     ]
     .map(|(name, annotations)| config_map(&format!("{name}, annotations: {{{annotations}}}"), "1"));
     lab.live("1", &documents.each_ref().map(String::as_str)).await;
     assert_eq!(lab.names("configmaps").await, ["policy", "wave", "weight"]);
     assert_has(&lab.log(), "running pre-install hook ConfigMap upper-case");
-    for value in ["hook-succeded", "1.5", "preupgrade", "Presync", "first"] {
+    for value in ["hook-succeded", "1.5", "preupgrade", "Presync", "first", "always"] {
         assert!(lab.log().lines().any(|line| line.starts_with("warning") && line.contains(value)), "{}", lab.log());
     }
 }

@@ -34,7 +34,7 @@ async fn a_later_hook_gets_its_settings_and_database_and_its_failure_leaves_noth
     let lab = Lab::start().await;
     lab.live("1", &[&config_map("a", "1")]).await;
     let database = workload("StatefulSet", "postgres, envFrom: [{configMapRef: {name: a}}]");
-    let (hook, changed) = (migrate(&["a", "b"]), config_map("a", "2").replace("data: {", "data: {added: x, "));
+    let (hook, changed) = (migrate(&["a", "b"]), config_map("a", "2").replace("{v: ", "{added: x, v: "));
     let documents = [&*hook, &changed, &config_map("b", "2"), &database];
 
     // The leader changes while the database starts.
