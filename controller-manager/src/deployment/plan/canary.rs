@@ -80,14 +80,21 @@ impl Planner {
         if mark(&self.sets[new]) != Some(&id) {
             self.set_mark(new, Some(id));
         }
+        // An earlier canary goes first, unless `maxUnavailable` needs it.
         for earlier in self.active_old().into_iter().filter(|index| !stable.contains(index)) {
-            self.resize(earlier, 0);
+            let set = &self.sets[earlier];
+            let available = total(self.others(Some(earlier)).map(Set::surely_available));
+            if set.surely_unavailable() == set.size()
+                || available >= self.replicas() - rollout::max_unavailable(&self.deployment)
+            {
+                self.resize(earlier, 0);
+            }
         }
         let mut allowed = self.replicas().min(rollout::max_pods(&self.deployment) - 1);
         if self.lacks_room(new) && rollout::max_unavailable(&self.deployment) > 0 {
             allowed = self.replicas() - 1;
         }
-        let excess = total(stable.iter().map(|index| self.sets[*index].size())) - allowed;
+        let excess = total(self.others(Some(new)).map(Set::size)) - allowed;
         let is_scaled = stable.iter().any(|index| self.has_outdated_size(*index));
         let serving = |index: &&usize| {
             let set = &self.sets[**index];
