@@ -98,14 +98,18 @@ fn a_helm_release_is_adopted_and_changed_without_harm() {
 /// The App is suspended, so that it undoes nothing.
 fn the_list_follows_the_apps_health(site: &Site) {
     let cox = |line: &str| site.cox(&Vec::from_iter(line.split(' ')));
-    let wait = |line: &str, health: &str| {
+    let admin = site.machines.machine(1).data().join("kubeconfig").display().to_string();
+    let wait_as = |kubeconfig: &str, line: &str, health: &str| {
         let listed = testkit::wait_for(health, testkit::kubectl::PATIENCE, || {
-            let list = run(&mut site.command(&Vec::from_iter(line.split(' '))))?;
+            let mut command = site.machines.machine(1).command(crate::COX)?;
+            let list =
+                run(command.env("HOME", site.machines.home()).env("KUBECONFIG", kubeconfig).args(line.split(' ')))?;
             anyhow::ensure!(list.contains(&format!("  {health}  ")), "{list}");
             Ok(Some(list))
         });
         listed.unwrap()
     };
+    let wait = |line: &str, health: &str| wait_as(&admin, line, health);
     assert_has(&wait("app list -A", "broken"), &["Service default/unused has no selector"]);
     cox("app suspend shop");
     site.wait_status("the suspension", |status| status["conditions"][1]["reason"] == "Suspended");
@@ -124,7 +128,7 @@ fn the_list_follows_the_apps_health(site: &Site) {
         let mut config: Value = serde_json::from_str(&cox("config view --raw --minify -o json")).unwrap();
         config["users"][0]["user"] = serde_json::json!({"token": cox(&format!("create token {user}")).trim()});
         std::fs::write(site.file(user), config.to_string()).unwrap();
-        wait(&format!("app list --kubeconfig {}", site.file(user)), health);
+        wait_as(&site.file(user), "app list", health);
     }
 
     cox("scale deployment/web --replicas=0");

@@ -107,6 +107,36 @@ fn an_app_is_created_rolled_back_suspended_and_deleted() {
     super::waits::runs_do_not_get_stuck(&site);
 }
 
+#[test]
+#[ignore = "long; needs root, 1 node, git, openssl, python3"]
+fn three_hundred_apps_are_listed_with_their_health() {
+    let site = Site::new(1);
+    site.start(1, &["server"]);
+    site.cox(&["app", "enable"]);
+    let mut items = Vec::new();
+    for namespace in (0..30).map(|number| format!("team-{number}")) {
+        items.push(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}}));
+        for name in (0..10).map(|number| format!("app-{number}")) {
+            let labels = json!({"delivery.coxswain.io/name": name, "delivery.coxswain.io/namespace": namespace});
+            let metadata = json!({"name": name, "namespace": namespace, "labels": labels});
+            let pod = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+            let spec = json!({"replicas": 0, "selector": {"matchLabels": labels}, "template": pod});
+            items.push(json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": spec}));
+            let spec = json!({"url": site.repository.url, "suspend": true});
+            items.push(
+                json!({"apiVersion": "delivery.coxswain.io/v1", "kind": "App", "metadata": metadata, "spec": spec}),
+            );
+        }
+    }
+    std::fs::write(site.file("all.json"), json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())
+        .unwrap();
+    site.cox(&["create", "-f", &site.file("all.json")]);
+    let start = std::time::Instant::now();
+    let list = site.cox(&["app", "list", "-A"]);
+    println!("listed in {:.2?}", start.elapsed());
+    assert_eq!(list.matches("  stopped  ").count(), 300, "{list}");
+}
+
 fn settings_are_changed(site: &Site) {
     let set = |line: &str| site.cox(&[&["app", "set", "shop"][..], &Vec::from_iter(line.split(' '))].concat());
     let spec = || site.kubectl().get(&["app/shop"]).unwrap()["spec"].clone();
