@@ -280,3 +280,41 @@ fn a_lost_promoted_image_is_not_rebuilt() {
     cox(&site, PROMOTE);
     assert_eq!(shop(&site, "production")[0], shop(&site, "staging")[0]);
 }
+
+/// The build for the other architecture is only a SharedImage, because no node has that architecture.
+#[test]
+#[ignore = "long; needs root, 1 node, git, openssl, python3"]
+fn a_promotion_has_the_image_of_every_architecture() {
+    let site = &Site::new(1);
+    site.start(1, &["server"]);
+    site.load(1, &images::shell().unwrap());
+    let repository = site.git.repository("public-promoted").unwrap();
+    let commit = repository.push("One", &SHOP[..4]).unwrap();
+    create(site, "staging", &repository, "--path k8s --interval=1h --wait");
+    create(site, "production", &repository, "--path k8s --promote-only");
+    let shared = |namespace: &str| {
+        let all = site.kubectl().get(&["sharedimages"]).unwrap()["items"].as_array().unwrap().clone();
+        Vec::from_iter(all.into_iter().filter(|it| it["metadata"]["ownerReferences"][0]["name"] == namespace))
+    };
+    let mut object = shared("staging").remove(0);
+    let (own, other) = (object["spec"]["imageID"].clone(), json!(format!("sha256:{}", "f".repeat(64))));
+    let tag = format!("{}-{}", object["spec"]["tag"].as_str().unwrap(), "f".repeat(32));
+    let mut share = |name: &str, architecture: Option<&str>, id: &Value| {
+        object["metadata"] = json!({"name": name, "ownerReferences": object["metadata"]["ownerReferences"]});
+        (object["spec"]["tag"], object["spec"]["imageID"]) = (tag.as_str().into(), id.clone());
+        architecture.into_iter().for_each(|name| object["spec"]["architecture"] = name.into());
+        site.kubectl().apply(&object.to_string()).unwrap();
+    };
+    share("own", None, &own);
+    let images = [json!({"name": "shop", "reference": tag, "id": own})];
+    let promotion = json!({"namespace": "staging", "name": "shop", "revision": commit, "images": images});
+    cox(site, &format!("patch app shop -n production --type=merge -p {}", json!({"spec": {"promotion": promotion}})));
+    let is_refused = |app: &Value| app["status"].to_string().contains("no longer has its image shop");
+    site.kubectl().wait(&["-n", "production", "app/shop"], "the refusal of half an image", is_refused).unwrap();
+
+    share("other", Some(if cfg!(target_arch = "aarch64") { "amd64" } else { "arm64" }), &other);
+    cox(site, "app retry shop -n production --wait");
+    let ids = Vec::from_iter(shared("production").iter().map(|it| it["spec"]["imageID"].clone()));
+    assert!(ids.len() == 2 && ids.contains(&own) && ids.contains(&other), "{ids:?}");
+    assert_eq!(shop(site, "production")[0], shop(site, "staging")[0]);
+}
