@@ -18,8 +18,13 @@ pub fn first<'c>(chain: &'c Cause, own: &BTreeSet<Key>, counts: &dyn Fn(&Cause) 
 
 /// Whether `cause` is a crash in `chain` or explains one. The crash may be over, and then so is its cause.
 pub fn belongs_to_crash(chain: &Cause, cause: &Cause) -> bool {
-    let crashes = chain.walk().into_iter().filter(|it| is_crash(it));
-    crashes.flat_map(Cause::walk).any(|inner| std::ptr::eq(inner, cause))
+    belongs_to(chain, cause, is_crash)
+}
+
+/// Whether `cause` is one of the causes in `chain` that `is_outer` selects, or explains one.
+pub fn belongs_to(chain: &Cause, cause: &Cause, is_outer: impl Fn(&Cause) -> bool) -> bool {
+    let outer = chain.walk().into_iter().filter(|it| is_outer(it));
+    outer.flat_map(Cause::walk).any(|inner| std::ptr::eq(inner, cause))
 }
 
 /// What explains best why a workload is not ready, even if `diagnose` would still give it time.

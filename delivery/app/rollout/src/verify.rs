@@ -613,10 +613,11 @@ impl<'a> Verifier<'a> {
     fn counts(&self, chain: &Cause, cause: &Cause) -> bool {
         // A replaced Ingress keeps its hosts until it is pruned.
         let is_contested = cause.reason == Reason::IngressRejected && self.before.removed_kinds.contains("Ingress");
+        let is_route_error = findings::belongs_to(chain, cause, |outer| outer.reason == Reason::RouteErrors);
         !findings::is_external(cause)
             && !findings::belongs_to_crash(chain, cause)
             && !is_contested
-            && !(cause.reason == Reason::RouteErrors && self.canaries.explains_errors(&self.before))
+            && !(is_route_error && self.canaries.explains_errors(&self.before))
             && self.before.is_worse(chain, cause, now())
     }
 
