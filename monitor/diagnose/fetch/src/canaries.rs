@@ -19,7 +19,7 @@ struct Response {
 /// The sums of all Ready nodes. It needs the right to list the namespace's Ingresses.
 ///
 /// A canary is listed while its Pod has an address and an Ingress or a Gateway's route leads to it. A node's counts
-/// start again when the node restarts or the Pod is replaced. The server waits half a second for a node.
+/// start again when the node restarts or the Pod is replaced. The server waits up to 2 s for a node.
 pub async fn canaries(client: &Client, namespace: &str) -> anyhow::Result<Report> {
     let query = Query::default().with("namespace", &namespace).with(canary::REPORT_PARAMETER, &true);
     let read = async {
