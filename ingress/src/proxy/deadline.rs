@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::task::Context;
 
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 
 use super::backend::Failure;
 use crate::table::Options;
@@ -16,6 +16,10 @@ impl Deadline {
     /// Counts from now.
     pub fn start(options: &Options) -> Self {
         Self(options.filters.as_ref().and_then(|filters| Some(Box::pin(tokio::time::sleep(filters.timeout?)))))
+    }
+
+    pub fn expiry(&self) -> Option<Instant> {
+        self.0.as_ref().map(|timer| timer.deadline())
     }
 
     /// Fails if it has expired. Otherwise the task is woken when it does.

@@ -53,6 +53,7 @@ pub(super) async fn fetch(
         request: &headers::subrequest(request, if request.method == Method::HEAD { Method::HEAD } else { Method::GET }),
         client: &record.client,
         origin: &record.origin,
+        expiry: None,
         route: &Route { options, ..route.clone() },
         authority: target::authority(request)?,
         target: "/",

@@ -86,8 +86,17 @@ async fn ask(
     let request = headers::subrequest(variables.request, auth.request.method.clone());
     let changes = request_headers(auth, variables, known)?;
     let (origin, changes) = (variables.origin, Some(&changes));
-    let outgoing =
-        Outgoing { request: &request, client, origin, route, authority: host, target: &target, upgrade: None, changes };
+    let outgoing = Outgoing {
+        request: &request,
+        client,
+        origin,
+        route,
+        authority: host,
+        target: &target,
+        upgrade: None,
+        changes,
+        expiry: None,
+    };
     let forwarded = backend::forward(backend, None, &outgoing, None, &mut None).await;
     let forwarded = forwarded.map_err(|failure| match failure {
         Failure::NoEndpoints => Local::unavailable("the authentication server has no ready endpoints"),

@@ -70,6 +70,8 @@ pub(super) struct Outgoing<'a> {
     pub target: &'a str,
     pub upgrade: Option<&'a HeaderValue>,
     pub changes: Option<&'a HeaderChanges>,
+    /// When the timeout of a Gateway's route ends the request.
+    pub expiry: Option<tokio::time::Instant>,
 }
 
 impl Outgoing<'_> {

@@ -91,7 +91,7 @@ async fn send(original: &Original, mirror: &Mirror, body: Bytes) {
     let changes = route.options.filters.as_ref().map(|filters| &filters.request_headers);
     let route = &Route { options: Arc::clone(&mirror.options), ..Route::clone(route) };
     let origin = &Origin::new(client, request, &client.shared.table.load().settings);
-    let outgoing = Outgoing { request, client, origin, route, authority, target, upgrade: None, changes };
+    let outgoing = Outgoing { request, client, origin, route, authority, target, upgrade: None, changes, expiry: None };
     let body = RequestBody::buffered(body, client);
     let Ok(forwarded) = backend::forward(&mirror.backend, None, &outgoing, body, &mut None).await else { return };
     // A connection is reused only after its response has been read.

@@ -211,13 +211,22 @@ async fn respond(record: &mut Record, request: &Parts, body: Inbound) -> Result<
     }
     let hashed = options.filters.as_ref().and_then(|own| filters::hashed_endpoint(own, &variables, backend));
     let session = session.or(hashed.as_ref().map(|endpoint| &*endpoint.id));
-    let origin = &record.origin;
-    let outgoing =
-        Outgoing { request, client: &client, origin, route: &route, authority, target: &target, upgrade, changes };
+    let mut deadline = Deadline::start(options);
+    let (origin, expiry) = (&record.origin, deadline.expiry());
+    let outgoing = Outgoing {
+        request,
+        client: &client,
+        origin,
+        route: &route,
+        authority,
+        target: &target,
+        upgrade,
+        changes,
+        expiry,
+    };
     if options.filters.is_some() {
         mirror::start(&client, &route, &outgoing, body.as_deref_mut());
     }
-    let mut deadline = Deadline::start(options);
     let Forwarded { mut response, endpoint, in_flight } = {
         let mut forwarding = pin!(backend::forward(backend, session, &outgoing, body, &mut record.endpoint));
         poll_fn(|cx| {

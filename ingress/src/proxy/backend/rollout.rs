@@ -70,6 +70,11 @@ impl Request<'_> {
         self.outgoing.request.method.is_safe() && body.is_none() && self.outgoing.upgrade.is_none()
     }
 
+    /// The timeout of a Gateway's route.
+    fn timeout(self) -> Option<Duration> {
+        self.outgoing.route.options.filters.as_ref()?.timeout
+    }
+
     async fn send_and_repeat(
         self,
         endpoint: &Arc<Endpoint>,
@@ -97,8 +102,7 @@ impl Request<'_> {
         latest_endpoint: &mut Option<SocketAddr>,
     ) -> Sent {
         // The old endpoint needs time too, within the timeout of a Gateway's route.
-        let timeout = self.outgoing.route.options.filters.as_ref().and_then(|filters| filters.timeout);
-        let delay = timeout.map_or(delay, |timeout| delay.min(timeout / 2));
+        let delay = self.timeout().map_or(delay, |timeout| delay.min(timeout / 2));
         let (mut first_body, mut second_body, may_reuse) = (None, None, retries.failed == 0);
         let mut first = pin!(self.send_first(canary, role, may_reuse, &mut first_body));
         if let Ok(first) = tokio::time::timeout(delay, first.as_mut()).await {
@@ -124,7 +128,7 @@ impl Request<'_> {
     ) -> Sent {
         let Self { backend, outgoing, .. } = self;
         let (is_plain_read, repeats_errors) = (self.is_plain_read(body), self.repeats_errors(role));
-        let mut counting = Counting::start(role);
+        let mut counting = Counting::start(role, self.timeout(), outgoing.expiry);
         let sending = async {
             let mut response = Attempt { outgoing, backend, endpoint, body, may_reuse, repeats_errors }.send().await?;
             // Old endpoints are waited for as well, so that both versions are measured alike.
@@ -137,7 +141,7 @@ impl Request<'_> {
             Ok(Forwarded { response, endpoint: Arc::clone(endpoint), in_flight: None })
         };
         let sent: Sent = sending.await;
-        counting.outcome = outcome(&sent);
+        counting.outcome = Some(outcome(&sent));
         sent
     }
 
@@ -205,7 +209,14 @@ impl Request<'_> {
 
     /// The session's endpoint, or else one at random.
     fn draw(self, session: Option<&str>, is_candidate: impl Fn(&Endpoint) -> bool) -> Option<Arc<Endpoint>> {
-        pick_among(self.backend, session, is_candidate, || fastrand::usize(..))
+        // A turn that fell on an unusable endpoint would go to the next one, whose share would then grow.
+        let turn = || {
+            let endpoints = self.backend.endpoints.load();
+            let is_usable = |it: &Endpoint| is_candidate(it) && !it.state.health.is_avoided();
+            let usable = Vec::from_iter((0..endpoints.len()).filter(|index| is_usable(&endpoints[*index])));
+            fastrand::choice(usable).unwrap_or_else(|| fastrand::usize(..))
+        };
+        pick_among(self.backend, session, &is_candidate, turn)
     }
 }
 
@@ -247,37 +258,60 @@ fn better(first: Sent, later: Sent) -> Sent {
     if says_more || is_good(&first) { first } else { later }
 }
 
-/// An attempt in flight, which is counted when this is dropped. If the client has left or another attempt has won, it
-/// counts with its time so far and as no failure.
+/// An attempt in flight, which is counted when this is dropped.
 struct Counting<'a> {
     role: &'a Role,
     /// One for each tally of the role.
     started: Vec<Started>,
-    outcome: Outcome,
+    /// `None` if the attempt is given up: the client has left, another attempt has won, or the request has expired.
+    outcome: Option<Outcome>,
+    timeout: Option<Duration>,
+    expiry: Option<tokio::time::Instant>,
 }
 
 impl<'a> Counting<'a> {
-    fn start(role: &'a Role) -> Self {
+    fn start(role: &'a Role, timeout: Option<Duration>, expiry: Option<tokio::time::Instant>) -> Self {
         let now = Instant::now();
         let started = role.tallies.iter().map(|tally| tally.start(role.version, now)).collect();
-        Self { role, started, outcome: Outcome::NoFailure }
+        Self { role, started, outcome: None, timeout, expiry }
     }
 }
 
 impl Drop for Counting<'_> {
     fn drop(&mut self) {
+        let has_expired = self.expiry.is_some_and(|expiry| tokio::time::Instant::now() >= expiry);
         for (tally, started) in self.role.tallies.iter().zip(&self.started) {
             tally.end(started);
-            if self.outcome != Outcome::Uncounted {
-                tally.count(self.role.version, started.time.elapsed(), self.outcome == Outcome::Failure);
+            let (version, time) = (self.role.version, started.time.elapsed());
+            match self.outcome {
+                Some(Outcome::Uncounted) => {}
+                Some(outcome) => tally.count(version, time, outcome == Outcome::Failure),
+                None if has_expired => tally.count(version, time, true),
+                None => tally.count(version, time_of_given_up(time, self.timeout), false),
             }
         }
     }
 }
 
+/// The time to count for an attempt that was given up after `time`, on a route with this timeout.
+///
+/// Half of the timeout may be too early for a hanging canary to look slower than the old version. Four times as much is
+/// enough, and cannot fail a canary unless it needs that half more often than the old version does.
+fn time_of_given_up(time: Duration, timeout: Option<Duration>) -> Duration {
+    timeout.filter(|timeout| time >= *timeout / 2).map_or(time, |timeout| timeout * 2)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_attempt_that_loses_after_half_of_the_timeout_counts_as_slower() {
+        let millis = Duration::from_millis;
+        for (time, timeout, expected) in [(700, None, 700), (400, Some(1000), 400), (700, Some(1000), 2000)] {
+            assert_eq!(time_of_given_up(millis(time), timeout.map(millis)), millis(expected));
+        }
+    }
 
     #[test]
     fn a_suspect_canary_gets_an_eighth_of_its_share_while_it_fails_a_quarter() {

@@ -59,6 +59,31 @@ async fn filters_of_the_rule_and_of_the_backend_apply_and_requests_are_counted()
 }
 
 #[tokio::test]
+async fn a_canary_that_hangs_fails_no_get_and_the_timeout_of_the_route_counts_as_its_failure() {
+    let old = echo_backend(Scheme::Http).await;
+    // A Service's endpoints share their port. This one never accepts a connection.
+    let canary = TcpListener::bind(("127.0.101.2", old.port())).await.unwrap();
+    let (fixture, mut lab) = start(old);
+    lab.cluster.store.marks = Some("127.0.101.2=a1");
+    lab.cluster.endpoints("web", &[old, canary.local_addr().unwrap()]);
+    lab.apply(gateway("gw", &[&format!("port: {}", fixture.http.port())]));
+    lab.apply(to_web("r", "timeouts: {request: 1h}"));
+    let tallies = lab.cluster.store.tallies.clone();
+    let counts = || tallies.read("a").remove("a1").unwrap().new;
+    let mut client = fixture.http1().await;
+    for _ in (0..100).take_while(|_| counts().requests() < 1) {
+        assert_eq!(client.get("/", &[]).await.header("got-endpoint"), old.to_string());
+    }
+    assert_eq!((counts().requests(), counts().failures), (1, 0));
+
+    lab.apply(to_web("r", "timeouts: {request: 50ms}"));
+    for _ in (0..100).take_while(|_| counts().requests() < 2) {
+        client.send("POST", "/", &[], full("")).await;
+    }
+    assert_eq!((counts().requests(), counts().failures), (2, 1));
+}
+
+#[tokio::test]
 async fn grpc_goes_to_http2_and_another_listeners_host_gets_421() {
     let (fixture, mut lab) = start(echo_backend(Scheme::Http).await);
     let listeners = [HOST, "other.test"].map(|hostname| terminating(&fixture, "HTTPS", hostname));

@@ -41,10 +41,19 @@ impl Rollout {
 
     /// Sends requests until the canary has had `count` more.
     async fn until_canary_had(&self, count: u64, method: &str, body: &str) -> Vec<Reply> {
-        let (mut client, mut replies) = (self.fixture.http1().await, Vec::new());
         let goal = self.counts().new.requests() + count;
-        while self.counts().new.requests() < goal {
-            assert!(replies.len() < 200, "the canary gets no requests");
+        self.until(|counts| counts.new.requests() >= goal, method, body).await
+    }
+
+    /// Sends requests until the canary has failed `count`. On a busy machine, others become overdue before they fail.
+    async fn until_canary_failed(&self, count: u64, method: &str, body: &str) -> Vec<Reply> {
+        self.until(|counts| counts.new.failures >= count, method, body).await
+    }
+
+    async fn until(&self, is_done: impl Fn(Comparison) -> bool, method: &str, body: &str) -> Vec<Reply> {
+        let (mut client, mut replies) = (self.fixture.http1().await, Vec::new());
+        while !is_done(self.counts()) {
+            assert!(replies.len() < 1000, "the canary gets no requests");
             replies.push(client.send(method, "/a", &[], full(body.to_owned())).await);
         }
         replies
@@ -103,10 +112,10 @@ async fn the_old_version_serves_idempotent_requests_that_get_500() {
     for protocol in [Protocol::Http, Protocol::Grpc] {
         for (method, body) in [("GET", ""), ("PUT", "data")] {
             let rollout = Rollout::start(failing_backend().await, Options { protocol, ..Options::default() }).await;
-            let replies = rollout.until_canary_had(2, method, body).await;
+            let replies = rollout.until_canary_failed(2, method, body).await;
             rollout.expect_from_old(&replies, body);
             let Comparison { new, old } = rollout.counts();
-            assert_eq!((new.failures, old.failures, old.requests()), (2, 0, replies.len() as u64 - 2));
+            assert_eq!((new.failures, old.failures, new.requests() + old.requests()), (2, 0, replies.len() as u64));
             let route = rollout.fixture.table.load().routes().next().unwrap().clone();
             assert_eq!(route.activity.recent_errors(crate::proxy::Uptime::at(Instant::now())), None);
         }
@@ -124,8 +133,7 @@ async fn the_old_version_serves_requests_that_get_no_complete_response() {
     }
     for canary in canaries {
         let rollout = Rollout::start(canary, Options::default()).await;
-        rollout.expect_from_old(&rollout.until_canary_had(1, "GET", "").await, "");
-        assert_eq!(rollout.counts().new.failures, 1);
+        rollout.expect_from_old(&rollout.until_canary_failed(1, "GET", "").await, "");
     }
 }
 
@@ -172,10 +180,28 @@ async fn the_canary_serves_what_the_old_version_refuses() {
     refusing.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let canary = echo_backend(Scheme::Http).await;
     let rollout = Rollout::with_old(refusing.local_addr().unwrap(), canary, Options::default());
-    let mut client = rollout.fixture.http1().await;
-    while rollout.counts().old.failures == 0 {
-        assert_eq!(client.send("POST", "/a", &[], full("data")).await.body, "data");
+    for reply in rollout.until(|counts| counts.old.failures > 0, "POST", "data").await {
+        assert_eq!(reply.body, "data");
     }
+}
+
+#[tokio::test]
+async fn endpoints_that_refuse_leave_the_versions_equal_shares() {
+    // As with a dual-stack Service whose Pods listen on IPv4 only, the refusing addresses come last.
+    let refusing = [(); 8].map(|()| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
+        socket
+    });
+    let rollout = Rollout::start(echo_backend(Scheme::Http).await, Options::default()).await;
+    let mut addresses = Vec::from_iter(refusing.iter().map(|socket| socket.local_addr().unwrap()));
+    addresses.extend([rollout.old, rollout.canary]);
+    let marked = Marked { tally: rollout.tally.clone(), addresses: vec![rollout.canary] };
+    rollout.backend.update(addresses, vec![marked], None);
+    let served = |counts: &Comparison| counts.new.requests() + counts.old.requests() - counts.old.failures;
+    rollout.until(|counts| served(&counts) >= 200, "GET", "").await;
+    // Seven standard deviations.
+    assert!((50..=150).contains(&rollout.counts().new.requests()), "{:?}", rollout.counts());
 }
 
 #[tokio::test]
@@ -192,12 +218,13 @@ async fn an_overdue_get_is_also_sent_to_the_old_version() {
 #[tokio::test]
 async fn posts_avoid_a_canary_that_hangs_and_count_when_their_client_leaves() {
     let rollout = Rollout::start(silent_backend().await, Options::default()).await;
+    // So many that slow responses on a busy machine do not change when a request is overdue.
+    (0..1000).for_each(|_| rollout.tally.count(Version::Old, Duration::ZERO, false));
     let mut clients = Vec::new();
     for _ in 0..50 {
         clients.push(rollout.fixture.write("POST /a HTTP/1.1|Host: app.test|Content-Length: 0||").await);
     }
-    let is_complete = |it: Comparison| it.new.overdue >= 3 && it.old.requests() >= 3;
-    wait_for("overdue requests", || is_complete(rollout.counts())).await;
+    wait_for("overdue requests", || rollout.counts().new.overdue >= 3).await;
     rollout.expect_posts_to_avoid_canary().await;
     drop(clients);
     let has_ended = |it: Comparison| it.new.overdue == 0 && it.new.requests() >= 3;
