@@ -1,6 +1,7 @@
 //! `cox deploy` on a real node: good and bad versions under load, hooks, and interruptions.
 
 mod hooks;
+mod postgres;
 
 use std::fs;
 use std::path::PathBuf;
