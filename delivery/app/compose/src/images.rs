@@ -40,6 +40,8 @@ pub struct Image {
     /// The exposed TCP ports, the main one first.
     pub ports: Vec<u16>,
     pub volumes: Vec<String>,
+    /// Only stored, in a [`crate::Record`]. If that changed, so would every release that has a pulled image.
+    pub working_dir: Option<String>,
     pub healthcheck: Option<Healthcheck>,
     /// Whether it is known to have `sh`, `ls` and `cp`, which fill a new volume with its files.
     pub can_copy: bool,

@@ -23,6 +23,7 @@ views::view! {
 
     struct RunConfig<'a> {
         volumes: Map<'a, &'a Value> = "Volumes",
+        working_dir: Option<&'a str> = "WorkingDir",
         healthcheck: Check<'a> = "Healthcheck",
         user: Option<&'a str> = "User",
         exposed_ports: Map<'a, &'a Value> = "ExposedPorts",
@@ -53,6 +54,7 @@ pub fn built(config: &Value, layers: &[PathBuf]) -> Image {
     let has = |program: &&str| layers.iter().any(|layer| has_program(layer, program));
     Image {
         volumes: normalized(config.volumes().keys()),
+        working_dir: config.working_dir().filter(|path| !path.is_empty()).map(str::to_owned),
         healthcheck: Some(healthcheck),
         user: config.user().filter(|user| !user.is_empty()).map(str::to_owned),
         can_copy: COPY_PROGRAMS.iter().all(has),
@@ -120,4 +122,25 @@ fn lineage<'a>(stages: &'a [Stage], target: Option<&str>) -> Vec<&'a Stage> {
         }
     }
     chain
+}
+
+#[cfg(test)]
+mod tests {
+    use app_compose::Record;
+
+    use super::*;
+
+    /// Otherwise a commit that changes nothing would end a rollback after an upgrade.
+    #[test]
+    fn a_pulled_image_is_recorded_as_version_0_5_stored_it() {
+        let stored = concat!(
+            r#"{"image":{"can_copy":false,"healthcheck":{"disable":false,"interval":null,"retries":null,"#,
+            r#""start_interval":null,"test":[],"timeout":null},"id":"sha256:f2","ports":[],"reference":"store:1","#,
+            r#""user":null,"volumes":["/state"],"working_dir":"/"}}"#,
+        );
+        let config = json::json!({"config": {"Volumes": {"/state": {}}, "WorkingDir": "/"}});
+        let image = Image { reference: "store:1".to_owned(), ..pulled("sha256:f2", &config) };
+        let record = Record { image: Some(image), ..Record::default() };
+        assert_eq!(serde_json::json!(record).to_string(), stored);
+    }
 }
