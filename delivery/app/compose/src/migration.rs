@@ -25,6 +25,7 @@ struct Change<'a> {
     service: &'a Service,
     options: &'a Options<'a>,
     is_built: bool,
+    is_job: bool,
     /// See [`app::ComposeWorkload::unmigrated_mounts`].
     old_mounts: &'a BTreeMap<String, Option<String>>,
     /// The spec of the new Pod.
@@ -43,10 +44,11 @@ pub(crate) fn check(
         let workload = label(name);
         let live = options.surroundings.workloads.iter().find(|live| live.name == workload);
         let Some(old_mounts) = live.and_then(|live| live.unmigrated_mounts.as_ref()) else { continue };
-        let named = objects.iter().filter(|object| object["metadata"]["name"] == workload);
-        let Some(pod) = named.map(|it| &it["spec"]["template"]["spec"]).find(|pod| pod.is_object()) else { continue };
+        let mut named = objects.iter().filter(|object| object["metadata"]["name"] == workload);
+        let Some(object) = named.find(|object| object["spec"]["template"].is_object()) else { continue };
+        let (pod, is_job) = (&object["spec"]["template"]["spec"], object["kind"] == "Job");
         let is_built = builds.iter().any(|build| build.services.contains(name));
-        let change = Change { name, service, options, is_built, old_mounts, pod };
+        let change = Change { name, service, options, is_built, is_job, old_mounts, pod };
         change.check_mounts(findings);
         change.check_nodes(findings);
         if !service.ports.is_empty() && (service.is_on_host_network() || is_internal(project, service)) {
@@ -92,7 +94,8 @@ impl Change<'_> {
             None => {
                 let is_new = claim.is_some_and(|claim| !self.options.has_claim(claim));
                 let is_in_mount = self.old_mounts.keys().any(|old| below(old, path).is_some());
-                (is_new && !is_in_mount && !self.is_built).then(|| {
+                // A built image's `VOLUME` had a claim, and a Job that has ended has no files to save.
+                (is_new && !is_in_mount && !self.is_built && !self.is_job).then(|| {
                     format!(
                         "its files in the VOLUME {path} are in no claim, and this release would delete them; save \
                          what you need with `cox cp POD:{path} DIR`, add `volumes: [{path}]`, and copy it back after \

@@ -225,12 +225,17 @@ impl Planner<'_> {
         let target = mount.target.trim_end_matches('/');
         let source = mount.source.as_deref().filter(|source| !source.is_empty());
         let Some(source) = source else {
-            if self.replicas > 1 {
-                return Err(format!(
-                    "each replica needs its own volume at {target}; mount a named volume there to share it, or a tmpfs"
-                ));
-            }
             let claim = claim_name(&self.owner(), target);
+            if self.replicas > 1 {
+                // A volume of any other name would start empty.
+                let advice = if self.options.has_claim(&claim) {
+                    let name = claim_name(&label(self.name), target);
+                    format!("to share the data in the claim {claim}, mount a volume named {name} there")
+                } else {
+                    "mount a named volume there to share it, or a tmpfs".to_owned()
+                };
+                return Err(format!("each replica needs its own volume at {target}; {advice}"));
+            }
             self.create_claim(&claim, format!("{target} of {}", self.name))?;
             self.mount_claim(&claim, mount);
             return Ok(());

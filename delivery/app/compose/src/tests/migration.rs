@@ -85,6 +85,26 @@ fn files_outside_of_claims_are_deleted_only_once_the_volume_is_declared() {
 }
 
 #[test]
+fn the_volume_of_a_job_does_not_stop_the_release() {
+    let setup = existing().with_image("backup", Image { volumes: vec!["/index".into()], ..Image::default() });
+    let converted = setup.convert_json(&project().replace(r#""image":"backup""#, r#""image":"backup","restart":"no""#));
+    assert_eq!(converted.findings.refusals, [""; 0]);
+    assert_eq!(at(&converted, "Job/backup/kind"), "Job");
+}
+
+#[test]
+fn replicas_that_shared_an_anonymous_volume_are_told_the_name_that_keeps_it() {
+    let setup = Setup { spec: "replicas: {backup: 2}".to_owned(), ..existing() };
+    assert_refused(&setup, &project(), "mount a volume named backup-work there");
+    let named = project()
+        .replace(r#"{"target":"/work""#, r#"{"source":"backup-work","target":"/work""#)
+        .replace(r#""volumes":{"cache""#, r#""volumes":{"backup-work":{"name":"shop_backup-work"},"cache""#);
+    let converted = setup.convert_json(&named);
+    assert_eq!(converted.findings.refusals, [""; 0]);
+    assert!(mounts(&converted, "backup").contains(&"/work shop-backup-work".to_owned()));
+}
+
+#[test]
 fn no_claim_is_replaced_by_an_empty_one() {
     let changed = project().replace("/run/files/uploads", "/run/files/other");
     assert_refused(&existing(), &changed, "its data at /uploads is in the claim shop-dir-uploads");
