@@ -257,6 +257,14 @@ fn the_dashboard_operates_the_app(lab: &Lab, repository: &git::Repository, good:
     assert_has(&lab.cox("alerts list"), "SILENCE");
     follow(&[press("End…"), press("End silence"), is_closed()]);
     assert!(!lab.cox("alerts list").contains("SILENCE"));
+    // Nor does a silence by the App's name, unless the user asks for that.
+    assert_has(&lab.cox("alerts silence app/shop"), "This does not cover a different failure of App default/shop");
+    assert!(!lab.cox("alerts list").contains("firing"));
+    let third = repository.push("still bad", &[("app.yaml", "kind: {{")]).unwrap();
+    lab.kubectl("annotate --overwrite app shop reconcile.fluxcd.io/requestedAt=third");
+    lab.received(&["/alerts", "AppUnhealthy", &format!("{}/render", &third[..7])]);
+    assert_has(&lab.cox("alerts silence app/shop --all"), ", and all later ones");
+    assert!(!lab.cox("alerts list").contains("firing"));
 
     let secret = "apiVersion: v1\nkind: Secret\nmetadata: {name: shop}\nstringData: {password: hunter2}\n";
     let manifest = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: shop}\ndata: {size: large, copy: hunter2}\n";

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use monitor_alerts::manage::{self, IfExists};
-use monitor_alerts::{Kind, Overview, Receiver, Subject, Target};
+use monitor_alerts::{AlertView, Kind, Overview, Receiver, Subject, Target};
 use util::terminal::escape_line;
 
 use crate::error::{Exit, Result, usage};
@@ -27,7 +27,7 @@ pub(super) const SET_FLAGS: &str = "
 ";
 pub(super) const SILENCE_FLAGS: &str = "
       --for=      Duration of the silence, such as 30m or 48h (default: 2h)
-      --all       Silence all alerts, in all namespaces
+      --all       Silence all alerts, also later ones: those about TYPE/NAME, or else those in all namespaces
       --comment=  Reason for the silence
 ";
 
@@ -96,12 +96,30 @@ pub(super) async fn silence(args: &Args) -> Result<()> {
     let session = Session::open(args).await?;
     let target = silence_target(args, &session).await?;
     let alerts = monitor_alerts::overview(&session.client).await?.alerts;
-    let covered = alerts.iter().filter(|alert| target.covers(&alert.object, &alert.fingerprint)).count();
+    let covered: Vec<&AlertView> = alerts.iter().filter(|it| target.covers(&it.object, &it.fingerprint)).collect();
+    let span = util::duration::display(duration);
+    // Whoever names a failing object means the failure that they know of, and must still hear of the next one.
+    let names_one_object = matches!(&target, Target::Object(object) if object.kind != "Namespace");
+    if names_one_object && !args.on("all") && !covered.is_empty() {
+        for alert in covered {
+            let only = Target::Fingerprint(alert.fingerprint.clone());
+            let id = manage::silence(&session.client, &only, duration, comment).await?;
+            output::line(format!("silence {id} added: {only}, for {span}: {}", escape_line(&alert.summary)))?;
+        }
+        return output::line(format!("This does not cover a different failure of {target}; --all would."));
+    }
     let id = manage::silence(&session.client, &target, duration, comment).await?;
-    let (duration, plural) = (util::duration::display(duration), if covered == 1 { "" } else { "s" });
+    let plural = if covered.len() == 1 { "" } else { "s" };
     let later = if matches!(target, Target::Fingerprint(_)) { "" } else { ", and all later ones" };
-    let covers = format!("it covers {covered} current alert{plural}{later}");
-    output::line(format!("silence {id} added: {target}, for {duration}; {covers}"))
+    let covers = format!("it covers {} current alert{plural}{later}", covered.len());
+    output::line(format!("silence {id} added: {target}, for {span}; {covers}"))?;
+    if names_one_object && covered.is_empty() && !alerts.is_empty() {
+        eprintln!(
+            "Warning: the current alerts are about other objects, and are not covered: see `cox alerts list`. \
+             `cox alerts unsilence {id}` ends this silence"
+        );
+    }
+    Ok(())
 }
 
 async fn silence_target(args: &Args, session: &Session) -> Result<Target> {
@@ -112,7 +130,7 @@ async fn silence_target(args: &Args, session: &Session) -> Result<Target> {
         }
         ([], true) => Ok(Target::All),
         ([word], false) if is_fingerprint(word) => Ok(Target::Fingerprint(word.to_ascii_lowercase())),
-        ([word], false) if word.contains('/') => {
+        ([word], _) if word.contains('/') => {
             let named = target::named(session, &args.words).await?.pop().context("no object was named")?;
             let (resource, name) = (named.resource, named.names.concat());
             ensure!(name.len() <= 253, "the object's name is longer than 253 bytes");
