@@ -46,10 +46,16 @@ pub fn release<'a>(source: &App, status: &Status, history: &'a History, revision
     let live = history.good.first().with_context(none)?;
     let named = format!("pass `--revision {}` for its last good release", short(&live.revision.id));
     let release = match revision {
-        Some(start) => history.good.iter().find(|it| !start.is_empty() && it.matches(start)).with_context(|| {
-            let stored: Vec<&str> = history.good.iter().map(|it| short(&it.revision.id)).collect();
-            format!("{id} has no good release {start}; stored: {}", stored.join(", "))
-        })?,
+        Some(start) => {
+            let stored = Vec::from_iter(history.good.iter().map(|it| short(&it.revision.id))).join(", ");
+            let mut found = history.good.iter().filter(|it| !start.is_empty() && it.matches(start));
+            let newest = found.next().with_context(|| format!("{id} has no good release {start}; stored: {stored}"))?;
+            ensure!(
+                found.all(|other| other.matching(start) == newest.matching(start)),
+                "several revisions of {id} start with {start}; stored: {stored}"
+            );
+            newest
+        }
         // The user may have tested either version.
         None => match status.runs.first().filter(|run| run.outcome == Outcome::Running && run.retries == 0) {
             Some(run) => bail!(
@@ -165,6 +171,27 @@ mod tests {
                 (Ok(release), Ok(id)) => assert_eq!(release.revision.id, id),
                 (Err(error), Err(text)) => assert!(error.to_string().contains(text), "{error}"),
                 (result, _) => unreachable!("{expected:?}: {result:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn a_named_revision_is_never_taken_for_another() {
+        let source = app("staging", json!({"chart": {"url": "oci://registry.example/charts", "name": "redis"}}));
+        for (good, start, expected) in [
+            ("1.2.10 1.2.1", "1.2.1", "1.2.1"),
+            ("1.2.10 1.2.1-rc.1", "1.2.1", "has no good release 1.2.1"),
+            ("1.2.10@aa 1.2.1@bb", "1.2.1", "1.2.1@bb"),
+            ("1.2.1@aa 1.2.1@bb", "1.2.1@b", "1.2.1@bb"),
+            ("1.2.1@aa 1.2.1@bb", "1.2.1", "several revisions"),
+            ("ab ac", "a", "several revisions"),
+            ("ab ab", "a", "ab"),
+        ] {
+            let mut history = History::default();
+            history.good = good.split(' ').map(|id| stored(id, "")).collect();
+            match release(&source, &Status::default(), &history, Some(start)) {
+                Ok(release) => assert_eq!(release.revision.id, expected, "{start} among {good}"),
+                Err(error) => assert!(expected.contains(' ') && error.to_string().contains(expected), "{error}"),
             }
         }
     }

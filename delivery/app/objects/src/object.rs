@@ -113,7 +113,8 @@ impl App {
     pub fn wanted_rollback(&self, status: &Status) -> Option<&str> {
         let request =
             self.rollback_request.as_deref().filter(|_| self.rollback_request != status.last_handled_rollback);
-        request.and_then(|request| request.split('@').next())
+        // The revision of a chart with values from Git has an `@` too.
+        request.map(|request| request.rsplit_once('@').map_or(request, |(revision, _)| revision))
     }
 
     /// Whether the App has nothing to deploy before its first promotion.
@@ -216,6 +217,14 @@ mod tests {
         assert_eq!(status.last_attempted_spec.as_ref(), Some(&current));
         assert_eq!([&*status.runs[0].spec_hash, &*status.runs[1].spec_hash], [&*current, "other"]);
         assert_eq!(app("defaults", json!("v0.3")).spec_hash, current, "before the CRD is updated");
+    }
+
+    #[test]
+    fn a_rollback_request_keeps_the_commit_of_a_charts_values() {
+        for (request, expected) in [("abc", "abc"), ("abc@now", "abc"), ("@now", ""), ("1.0.0@abc@now", "1.0.0@abc")] {
+            let app = App { rollback_request: Some(request.to_owned()), ..App::default() };
+            assert_eq!(app.wanted_rollback(&Status::default()), Some(expected));
+        }
     }
 
     #[test]

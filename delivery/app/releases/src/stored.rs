@@ -47,9 +47,13 @@ impl Stored {
         self.matching(prefix).is_some()
     }
 
-    /// The newest of those revisions that starts with `prefix`.
+    /// The newest of those revisions that starts with `prefix`. A chart's version cannot be abbreviated, because 1.2.1
+    /// is not 1.2.10.
     pub fn matching(&self, prefix: &str) -> Option<&str> {
-        std::iter::once(&self.revision.id).chain(&self.aliases).map(String::as_str).find(|id| id.starts_with(prefix))
+        std::iter::once(&self.revision.id).chain(&self.aliases).map(String::as_str).find(|id| {
+            let version = id.split('@').next().filter(|start| start.contains('.')).unwrap_or_default();
+            id.starts_with(prefix) && (prefix.is_empty() || prefix.starts_with(version))
+        })
     }
 
     /// Whether deploying `release` would repeat this one.
