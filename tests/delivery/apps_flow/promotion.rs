@@ -165,6 +165,9 @@ fn a_promotion_is_rolled_back_after_its_source_is_gone() {
     repository.push("Two", &[("index.html", "version 2")]).unwrap();
     cox(site, "app retry shop -n staging --wait");
     cox(site, &format!("{PROMOTE} --revision {}", &first[..7]));
+    // Of promotions that overlap, the last one wins.
+    cox(site, &format!("{PROMOTE} --no-wait"));
+    cox(site, &format!("{PROMOTE} --revision {} --no-wait", &first[..7]));
     cox(site, PROMOTE);
     assert_eq!(shop(site, "production"), [&shop(site, "staging")[0], "version 2 in production"]);
 
@@ -181,6 +184,11 @@ fn a_promotion_is_rolled_back_after_its_source_is_gone() {
     assert_has(&cox(site, "app status shop -n production"), &expected);
     cox(site, "app set shop -n production PLACE=europe");
     assert_eq!(shop(site, "production"), [&image, "version 1 in europe"]);
+
+    // As after `kubectl replace` with a manifest that has no promotion.
+    cox(site, r#"patch app shop -n production --type=merge -p {"spec":{"promotion":null}}"#);
+    cox(site, "app set shop -n production PLACE=africa");
+    assert_eq!(shop(site, "production"), [&image, "version 1 in africa"]);
 }
 
 #[test]

@@ -27,13 +27,21 @@ pub fn update(status: &mut Status, app: &App, polled: Option<&Revision>) {
     };
     let (request, is_attempted) = (promotion.request(), status.last_attempted_spec.as_ref() == Some(&app.spec_hash));
     let known = status.promotion.take().filter(|state| state.request == request);
-    // A leader of version 0.5 drops the state. What it has dealt with is not new.
-    let mut state = known.unwrap_or_else(|| State { request, overrides: polled.clone(), ended: is_attempted });
+    let wants_rollback = app.spec.promote_only && app.wanted_rollback(status).is_some();
+    if wants_rollback && known.is_none() {
+        // The promotion came second, so it is recorded once the rollback has started.
+        return;
+    }
+    // A leader of version 0.5 drops the state, and what it has dealt with is not new. Neither is what an App that was
+    // copied or restored brings along: its source may have replaced that promotion long ago.
+    let ended = is_attempted || (app.generation == 1 && !app.spec.promote_only);
+    let mut state = known.unwrap_or_else(|| State { request, overrides: polled.clone(), ended });
     if polled.as_ref() == Some(&promotion.revision) {
         state.overrides.clone_from(&polled);
     }
     // With a source to follow, the end of the promotion would undo the rollback.
-    state.ended |= if app.spec.promote_only { status.held && is_attempted } else { state.overrides != polled };
+    let is_rolled_back = wants_rollback || (status.held && is_attempted);
+    state.ended |= if app.spec.promote_only { is_rolled_back } else { state.overrides != polled };
     status.promotion = Some(state);
 }
 

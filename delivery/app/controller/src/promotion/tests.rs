@@ -19,6 +19,8 @@ struct Model {
     status: Status,
     polled: Option<Revision>,
     lost: Option<Revision>,
+    /// No run can start, as during a migration.
+    is_busy: bool,
     history: Vec<Stored>,
     /// What each run did, such as `build:a`.
     log: Vec<String>,
@@ -41,6 +43,10 @@ impl Model {
             ("retry", _) => app.retry_request = Some(unique),
             ("rollback", id) => app.rollback_request = Some(format!("{id}@{unique}")),
             ("lose", id) => self.lost = Some(revision(id)),
+            ("drop", _) => (app.spec.promotion, app.spec_hash) = (None, unique),
+            ("recreate", _) => (app.generation, self.status) = (1, Status::default()),
+            ("busy", _) => self.is_busy = true,
+            ("idle", _) => self.is_busy = false,
             ("downgrade", _) => self.status.promotion = None,
             _ => panic!("unknown event {event}"),
         }
@@ -50,7 +56,7 @@ impl Model {
             match plan::next(&Facts {
                 app: &self.app,
                 status: &self.status,
-                activity: Activity::Idle,
+                activity: if self.is_busy { Activity::Ending } else { Activity::Idle },
                 head: head.as_ref(),
                 lost: self.lost.as_ref(),
                 is_run_blocked: false,
@@ -123,6 +129,25 @@ fn a_rollback_ends_a_promotion_for_good() {
         ("only, promote a, promote b, rollback a, promote b", "promote:a promote:b rollback:a promote:b"),
         ("only, promote a, promote bad, set", "promote:a promote:bad promote:bad"),
         ("only, promote a, promote bad, rollback a, set", "promote:a promote:bad rollback:a keep:a"),
+    ]);
+}
+
+#[test]
+fn of_a_rollback_and_a_promotion_that_both_wait_the_later_one_wins() {
+    assert_histories(&[
+        ("only, promote a, busy, promote b, rollback a, idle", "promote:a rollback:a keep:a"),
+        ("only, promote a, promote b, busy, set, rollback a, idle", "promote:a promote:b rollback:a keep:a"),
+        ("only, promote a, promote b, busy, rollback a, promote c, idle", "promote:a promote:b rollback:a promote:c"),
+    ]);
+}
+
+#[test]
+fn a_manifest_may_drop_a_promotion_or_bring_one_along() {
+    assert_histories(&[
+        ("only, promote a, push b, drop, set", "promote:a keep:a keep:a"),
+        ("push a, promote b, drop", "build:a promote:b build:a"),
+        ("only, promote a, recreate", "promote:a promote:a"),
+        ("push a, promote b, push c, recreate, set", "build:a promote:b build:c build:c build:c"),
     ]);
 }
 
