@@ -8,6 +8,7 @@ mod create;
 mod data;
 mod databases;
 mod import;
+mod kustomize;
 mod reboot;
 mod removal;
 mod secrets;
