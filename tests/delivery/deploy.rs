@@ -126,7 +126,7 @@ fn assert_has(text: &str, part: &str) {
 /// Programs that only print an old version stand in for the tools.
 fn old_tools_are_reported_before_the_build(lab: &Lab) {
     let script = r"mkdir bin old; cd old
-        for tool in helm kustomize; do printf '#!/bin/sh\necho v3.2.0' >../bin/$tool; chmod 755 ../bin/$tool; done
+        for tool in helm kustomize; do printf '#!/bin/sh\necho v2.1.0' >../bin/$tool; chmod 755 ../bin/$tool; done
         printf 'FROM shell:dev AS test\nRUN false\nFROM shell:dev' >Dockerfile
         echo 'helmCharts: [{name: a}]' >kustomization.yaml";
     let home = lab.cluster.home();
@@ -134,7 +134,7 @@ fn old_tools_are_reported_before_the_build(lab: &Lab) {
     let mut deploy = lab.command("");
     deploy.current_dir(home.join("old")).env("PATH", testkit::tools::search_path(&[&home.join("bin")]));
     let error = format!("{:#}", run(&mut deploy).unwrap_err());
-    for part in ["kustomize 3.2 on ", "is older than 5.3; run `cox cluster apply --kustomize`", "helm 3.2 on "] {
+    for part in ["kustomize 2.1 on ", "is older than 5.3; run `cox cluster apply --kustomize`", "helm 2.1 on "] {
         assert_has(&error, part);
     }
 }

@@ -29,13 +29,16 @@ pub const HELM: Tool = Tool {
     minimum: [3, 13],
     fix: "see https://helm.sh/docs/intro/install",
 };
-/// `--enable-helm` sets the minimum.
+/// Kustomize runs only `helm pull` and `helm template`.
+pub const HELM_UNDER_KUSTOMIZE: Tool = Tool { minimum: [3, 0], ..HELM };
 pub const KUSTOMIZE: Tool = Tool {
     program: "kustomize",
     version_args: &["version"],
-    minimum: [4, 1],
+    minimum: [0, 0],
     fix: "get it from https://github.com/kubernetes-sigs/kustomize/releases",
 };
+/// `--enable-helm` sets the minimum.
+pub const KUSTOMIZE_WITH_REMOTES: Tool = Tool { minimum: [4, 1], ..KUSTOMIZE };
 /// `--helm-api-versions` sets the minimum.
 pub const KUSTOMIZE_WITH_CHARTS: Tool = Tool { minimum: [5, 3], ..KUSTOMIZE };
 /// Age keys set the minimum. `--version` would ask GitHub for the latest release.

@@ -28,8 +28,11 @@ const CHART_WORDS: [&str; 2] = ["helmcharts", "helmchartinflationgenerator"];
 pub struct References {
     pub files: BTreeSet<String>,
     /// It includes a kustomization from elsewhere, which may have charts.
-    has_remote: bool,
+    pub has_remote: bool,
+    /// It may have charts. A directory named `helmcharts` is enough.
     pub has_charts: bool,
+    /// It is known to have some.
+    pub runs_helm: bool,
 }
 
 /// Returns the files that may be encrypted, and the command.
@@ -78,10 +81,14 @@ pub fn references(tree: &Tree, directory: &str) -> Result<References> {
             )));
         }
         found.has_remote |= included().any(is_remote);
+        let is_chart_field = |name: &str| CHART_WORDS.iter().any(|word| name.eq_ignore_ascii_case(word));
+        let mut fields = kustomization.json().as_object().into_iter().flatten();
+        found.runs_helm |= fields.any(|(name, list)| is_chart_field(name) && !list[0].is_null());
         // Many fields name files, so every string is tried. A generator's file may be written as `KEY=PATH`.
         let mut paths: Vec<String> = Vec::new();
         secrets::strings(kustomization.json(), &mut |text| {
-            found.has_charts |= CHART_WORDS.iter().any(|word| text.eq_ignore_ascii_case(word)) || has_generator(text);
+            found.has_charts |= is_chart_field(text);
+            found.runs_helm |= has_generator(text);
             paths.push(text.rsplit('=').next().unwrap_or(text).to_owned());
         });
         for path in paths.iter().filter_map(|path| tree.resolve(&join(&directory, path)).ok()) {
@@ -93,7 +100,8 @@ pub fn references(tree: &Tree, directory: &str) -> Result<References> {
         }
     }
     let is_generator = |path: &String| tree.read(path).is_ok_and(|it| has_generator(&String::from_utf8_lossy(&it)));
-    found.has_charts = found.has_charts || found.files.iter().any(is_generator);
+    found.runs_helm = found.runs_helm || found.files.iter().any(is_generator);
+    found.has_charts |= found.runs_helm;
     Ok(found)
 }
 

@@ -3,7 +3,7 @@
 use super::layout::{Layout, Unit};
 use super::{documents, helm, kustomize, secrets};
 use crate::job::Job;
-use crate::tools::{HELM, KUSTOMIZE, KUSTOMIZE_WITH_CHARTS, SOPS, Tool};
+use crate::tools::{HELM, HELM_UNDER_KUSTOMIZE, KUSTOMIZE, KUSTOMIZE_WITH_CHARTS, KUSTOMIZE_WITH_REMOTES, SOPS, Tool};
 use crate::tree::Tree;
 
 /// The programs that [`super::files`] is certain to need. That reports what is wrong with the files.
@@ -17,7 +17,12 @@ pub fn tools(job: &Job, tree: &Tree) -> Vec<Tool> {
         }
         Some(Unit::Kustomization(directory)) => {
             let references = kustomize::references(tree, directory).unwrap_or_default();
-            let tools = if references.has_charts { vec![KUSTOMIZE_WITH_CHARTS, HELM] } else { vec![KUSTOMIZE] };
+            let mut tools = vec![match (references.has_charts, references.has_remote) {
+                (true, _) => KUSTOMIZE_WITH_CHARTS,
+                (false, true) => KUSTOMIZE_WITH_REMOTES,
+                (false, false) => KUSTOMIZE,
+            }];
+            tools.extend(references.runs_helm.then_some(HELM_UNDER_KUSTOMIZE));
             (tools, references.files.into_iter().collect())
         }
     };
@@ -53,7 +58,13 @@ mod tests {
             (vec![chart, ("secrets.yaml", VALUES)], vec![HELM, SOPS]),
             (vec![kustomization, ("b.yaml", manifest.as_str())], vec![KUSTOMIZE]),
             (vec![kustomization, ("a.yaml", manifest.as_str())], vec![KUSTOMIZE, SOPS]),
-            (vec![("kustomization.yaml", "helmCharts: [{name: a}]")], vec![KUSTOMIZE_WITH_CHARTS, HELM]),
+            (
+                vec![("kustomization.yaml", "helmCharts: [{name: a}]")],
+                vec![KUSTOMIZE_WITH_CHARTS, HELM_UNDER_KUSTOMIZE],
+            ),
+            (vec![("kustomization.yaml", "helmCharts: []")], vec![KUSTOMIZE_WITH_CHARTS]),
+            (vec![("kustomization.yaml", "resources: [helmcharts]")], vec![KUSTOMIZE_WITH_CHARTS]),
+            (vec![("kustomization.yaml", "resources: ['https://host/a']")], vec![KUSTOMIZE_WITH_REMOTES]),
         ] {
             let (_directory, tree) = fixture(&files);
             assert_eq!(tools(&job, &tree), expected, "{files:?}");
