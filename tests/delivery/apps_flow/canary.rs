@@ -83,18 +83,34 @@ fn reject(site: &Site, name: &str, script: &str, methods: &'static [&'static str
 fn releases_that_are_worse_reach_one_replica() {
     let site = open(3, 4, QUICK);
     site.cox(&["app", "set", "shop", "--settle", "10s"]);
+    for has_canary in [true, false, true, false] {
+        let annotated =
+            format!("annotations: {{delivery.coxswain.io/safeguards: '{has_canary}'}}}}\nspec:\n  replicas");
+        let text = manifests(4, &format!("idle-{has_canary}"), QUICK)
+            .replace("}\nspec:\n  replicas", &format!(", {annotated}"));
+        let run = site.wait_run(&site.push(&[("k8s/site.yaml", &text)]), "Live")["runs"][0].clone();
+        assert_eq!(run["canary"].as_str().is_some_and(|it| it.contains("no requests")), has_canary, "{run}");
+        let total: u64 = run["steps"].as_array().unwrap().iter().filter_map(|it| it["milliseconds"].as_u64()).sum();
+        println!("without visitors, canary {has_canary}: live after {total} ms");
+    }
     let failures = "the new replica failed";
     reject(&site, "500", FAILING, &["GET"], failures);
     assert_has(&site.cox(&["app", "logs", "shop"]), &["no such column"]);
     assert_has(&site.cox(&["app", "status", "shop"]), &["was stopped at one new replica"]);
     let visits = reject(&site, "500-again", FAILING, &["POST"], failures);
     assert!(failed(&visits, "POST").len() <= 25);
-    reject(&site, "a-tenth", &format!("{QUICK}; [ $((RANDOM % 10)) = 0 ] && fail"), &["GET", "POST"], failures);
+    reject(
+        &site,
+        "a-tenth",
+        &format!("{QUICK}; echo >> /tmp/n; [ $((`wc -l < /tmp/n` % 10)) = 0 ] && fail"),
+        &["GET", "POST"],
+        failures,
+    );
     reject(&site, "slower", "usleep 300000", &["GET", "POST"], "is slower");
     reject(&site, "hangs", "sleep 600", &["GET", "POST"], "no response");
 
     // A single replica stays too, although the new one gets half of the requests.
-    site.wait_run(&release(&site, 1, "first", QUICK), "Live");
+    site.wait_run(&release(&site, 1, "alone", QUICK), "Live");
     let visits = reject(&site, "500-alone", FAILING, &["POST"], failures);
     assert!(failed(&visits, "POST").len() <= 25);
     reject(&site, "500-alone-again", FAILING, &["GET"], failures);
