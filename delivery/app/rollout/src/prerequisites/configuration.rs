@@ -7,7 +7,7 @@ use app::{NAME_LABEL, NAMESPACE_LABEL};
 use apply::Key;
 use json::{Value, json};
 
-use crate::plan::Object;
+use crate::plan::{Object, hash};
 use crate::workload::metadata;
 
 const SUFFIX: &str = ".cox-hook";
@@ -47,12 +47,21 @@ pub fn copy(new: &Object, old: &Value, live: &Value, only_adds: bool) -> Option<
     if let Some(kind) = live["type"].as_str() {
         body["type"] = kind.into();
     }
-    let name = format!("{}{SUFFIX}", new.key.name);
+    let name = copy_name(&new.key.name);
     let label = |name: &str| metadata(&new.body).labels().get(name).unwrap_or_default().to_owned();
     let labels = json!({NAME_LABEL: label(NAME_LABEL), NAMESPACE_LABEL: label(NAMESPACE_LABEL)});
     body["metadata"] = json!({"name": name, "labels": labels});
-    let (title, fits) = (format!("{}{SUFFIX}", new.title), name.len() <= MAX_NAME);
-    (differs && fits).then(|| Object { key: Key { name, ..new.key.clone() }, title, body, ..new.clone() })
+    let title = format!("{}{SUFFIX}", new.title);
+    differs.then(|| Object { key: Key { name, ..new.key.clone() }, title, body, ..new.clone() })
+}
+
+/// A name that leaves no room for the suffix loses its end, and a hash keeps it distinct.
+fn copy_name(name: &str) -> String {
+    if name.len() + SUFFIX.len() <= MAX_NAME {
+        return format!("{name}{SUFFIX}");
+    }
+    let end = format!("{}{SUFFIX}", hash(name.as_bytes(), 4));
+    name.chars().take(MAX_NAME - end.len()).chain(end.chars()).collect()
 }
 
 /// A merge patch with the entries that the running version does not know. `None` if `live` has them all.

@@ -240,3 +240,12 @@ fn a_copy_has_the_new_entries_and_an_addition_changes_no_old_one() {
     extended["data"]["added"] = "of a failed run".into();
     assert_eq!(additions(new, &old, &extended), Some(json!({"data": {"added": "b"}})));
 }
+
+#[test]
+fn copies_of_the_longest_names_fit_and_differ() {
+    let [first, second] = ["a", "b"].map(|end| {
+        let new = plan(&[object("v1 ConfigMap", &format!("{}{end}", "n".repeat(252)), "data: {mode: new}")]);
+        copy(&new.objects[0], &json!(null), &json!({"data": {"mode": "old"}}), false).unwrap().key
+    });
+    assert!(is_copy(&first) && first.name.len() == 253 && first != second);
+}
