@@ -193,7 +193,9 @@ impl Verifier<'_> {
             |target: &&Target| self.canaries.held.get(&target.key).is_some_and(|it| it.replicas.lacks_room);
         let placed: Vec<&Target> = tried.iter().copied().filter(|target| !lacks_room(target)).collect();
         let has_passed = |target: &&Target| self.canaries.held.get(&target.key).is_none_or(|it| it.has_passed(quiet));
-        let have_passed = are_known && !placed.is_empty() && placed.iter().all(has_passed);
+        // A canceled run goes on while one of its Jobs runs, but must not replace more Pods.
+        let may_pass = are_known && !self.cx.cancel.is_cancelled();
+        let have_passed = may_pass && !placed.is_empty() && placed.iter().all(has_passed);
         let is_examined = |target: &&Target| {
             self.canaries.held.get(&target.key).is_some_and(|it| it.replicas.is_available && !it.replicas.has_outage)
         };
