@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use serde_json::{Value, json};
-use testkit::debian;
+use testkit::kubectl::PATIENCE;
 use testkit::net::run;
+use testkit::{debian, wait_for};
 
 use super::{Lab, PASSWORD, assert_has};
 
@@ -43,6 +44,8 @@ struct Shop {
     has_password: bool,
     migration: &'static str,
     web: &'static str,
+    /// The script of an ordinary Job.
+    import: Option<&'static str>,
     release: &'static str,
 }
 
@@ -86,15 +89,24 @@ impl Shop {
                 "envFrom": [{"secretRef": {"name": "settings"}}, {"secretRef": {"name": "password"}}]})
         };
         // A migration that starts too early gets no second attempt.
-        let hook = json!({"apiVersion": "batch/v1", "kind": "Job",
-            "metadata": {"name": "migrate", "annotations": {"argocd.argoproj.io/hook": "PreSync"}},
-            "spec": {"backoffLimit": 0,
-                "template": {"spec": {"restartPolicy": "Never", "containers": [container(self.migration)]}}}});
+        let job = |name: &str, script: &str| {
+            let pod = json!({"restartPolicy": "Never", "containers": [container(script)]});
+            json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name},
+                "spec": {"backoffLimit": 0, "template": {"spec": pod}}})
+        };
+        let mut hook = job("migrate", self.migration);
+        hook["metadata"]["annotations"] = json!({"argocd.argoproj.io/hook": "PreSync"});
+        let import = self.import.map(|script| job("import", script));
         let mut web = workload("Deployment", "web", &container(self.web));
         web["spec"]["replicas"] = 2.into();
         let worker = workload("Deployment", "worker", &container("manage 'table orders' && exec sleep 3600"));
         let secrets = [secret("settings", settings), secret("password", json!({"POSTGRES_PASSWORD": PASSWORD}))];
-        [hook, web, worker, service("web", 8000)].into_iter().chain(secrets).chain(self.database()).collect()
+        [hook, web, worker, service("web", 8000)]
+            .into_iter()
+            .chain(import)
+            .chain(secrets)
+            .chain(self.database())
+            .collect()
     }
 
     fn log(&self, lab: &Lab) -> PathBuf {
@@ -129,9 +141,8 @@ impl Shop {
         lab.cluster.kubectl(&[&["-n", self.namespace], arguments].concat()).unwrap().trim().to_owned()
     }
 
-    fn orders(&self, lab: &Lab) -> String {
+    fn query(&self, lab: &Lab, query: &str) -> String {
         let database = format!("{}/store", self.kind.to_lowercase());
-        let query = "select string_agg(id::text, ' ' order by id) from orders";
         self.kubectl(lab, &["exec", &database, "--", "psql", "-h", "/tmp", "-U", "postgres", "-Atc", query])
     }
 }
@@ -165,6 +176,7 @@ fn a_migration_runs_once_between_postgresql_and_the_app() {
         has_password: true,
         migration: CREATE,
         web: SERVE,
+        import: None,
         release: "first-release",
     };
     let host = Shop { namespace: "host", kind: "Deployment", variable: "PGHOST", has_probe: false, ..url };
@@ -181,7 +193,7 @@ fn a_migration_runs_once_between_postgresql_and_the_app() {
     for shop in shops {
         let restarts = "jsonpath={.items[*].status.containerStatuses[0].restartCount}";
         assert_eq!(shop.kubectl(lab, &["get", "pods", "-l", "app in (web,worker)", "-o", restarts]), "0 0 0");
-        assert_eq!(shop.orders(lab), "1");
+        assert_eq!(shop.query(lab, "table orders"), "1");
     }
 
     // A migration fails after it has read the release's new settings.
@@ -192,16 +204,25 @@ fn a_migration_runs_once_between_postgresql_and_the_app() {
     assert_eq!(pods(), before);
     assert!(!host.kubectl(lab, &["get", "secrets", "-o", "name"]).contains("cox-hook"));
 
-    // Ctrl-C while the first new replica is not ready.
-    let migration = "manage 'insert into orders values (2)'";
-    let stuck = Shop { migration, web: "sleep 3600", release: "third-release", ..host };
-    let child = stuck.spawn(lab);
-    let has_new_replica = |web: &Value| web["status"]["replicas"] == 3;
-    lab.cluster.wait(&["-n", "host", "deployment/web"], "a new replica", has_new_replica).unwrap();
+    // Ctrl-C while a Job runs. The one new replica becomes ready during the wait for it, and no other may follow.
+    let canceled = Shop {
+        migration: "manage 'insert into orders values (2)'",
+        web: "until manage 'table go'; do sleep 0.2; done; exec httpd -f -p 8000",
+        import: Some("until manage 'table go'; do sleep 0.2; done; sleep 12"),
+        release: "third-release",
+        ..host
+    };
+    let child = canceled.spawn(lab);
+    let is_running = |pods: &Value| pods["items"][0]["status"]["phase"] == "Running";
+    lab.cluster.wait(&["-n", "host", "pods", "-l", "job-name=import"], "the Job", is_running).unwrap();
     run(Command::new("kill").args(["-INT", &child.id().to_string()])).unwrap();
-    assert!(stuck.finish(lab, child, 130).1);
+    let is_waiting = || Ok(fs::read_to_string(host.log(lab))?.contains("waiting for Job import").then_some(()));
+    wait_for("the run to wait for the Job", PATIENCE, is_waiting).unwrap();
+    host.query(lab, "create table go ()");
+    let (log, is_expected) = canceled.finish(lab, child, 130);
+    assert!(is_expected && log.contains("runs one new replica first") && !log.contains("passed with one new replica"));
     let web = host.kubectl(lab, &["get", "deployment/web", "-o", "json"]);
-    assert!(!web.contains("sleep 3600") && !web.contains("coxswain.io/canary"), "{web}");
+    assert!(!web.contains("table go") && !web.contains("coxswain.io/canary"), "{web}");
     assert!(!host.kubectl(lab, &["get", "secrets", "-o", "name"]).contains("cox-hook"));
-    assert_eq!(host.orders(lab), "1 2");
+    assert_eq!(host.query(lab, "select id from orders order by id"), "1\n2");
 }

@@ -142,6 +142,11 @@ impl<'a> Verifier<'a> {
         self.observer = Observer::default();
     }
 
+    /// Waits up to `limit` for changes in the cluster. Without that, a wait that has passed would pass again.
+    pub async fn refresh(&mut self, limit: Duration) {
+        self.observer.changed(Instant::now() + limit).await;
+    }
+
     /// Waits until the workloads among `targets` are ready or complete.
     pub async fn wait(&mut self, objects: &Objects<'_>, plan: &Plan, targets: &[Target<'_>]) -> Result<()> {
         let workloads: Vec<&Target> = targets.iter().filter(|target| target.is_workload()).collect();

@@ -31,7 +31,7 @@ use crate::write::object_path;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// For a controller that copies Secrets into a new namespace.
 const MAX_MISSING: Duration = Duration::from_secs(2);
-/// For a database without a readiness probe to open its port.
+/// For a database that is ready to open its port.
 const MAX_CLOSED: Duration = Duration::from_secs(60);
 const DEPLOY: Mode<'static> = Mode::Deploy { previous: None };
 
@@ -143,38 +143,56 @@ impl Run<'_> {
         let waves: BTreeSet<i64> = workloads.iter().map(|workload| workload.wave).collect();
         for wave in waves {
             let mut targets: Vec<Target<'_>> = Vec::new();
-            for &workload in workloads {
-                if workload.wave == wave {
-                    self.cx.line(&format!("{} comes before hook {hook}", workload.title));
-                    targets.extend(self.apply_one(plan, workload, DEPLOY).await?);
-                }
+            let members: Vec<&Object> = workloads.iter().copied().filter(|workload| workload.wave == wave).collect();
+            for &workload in &members {
+                self.cx.line(&format!("{} comes before hook {hook}", workload.title));
+                targets.extend(self.apply_one(plan, workload, DEPLOY).await?);
             }
-            self.verifier.wait(&self.objects, plan, &targets).await?;
+            // No live release has these workloads, so a Pod that blocks one was left by a run that did not pass.
+            let unsticks = std::mem::replace(&mut self.verifier.options.unsticks, true);
+            let waited = self.await_backends(plan, &members, &targets).await;
+            self.verifier.options.unsticks = unsticks;
+            waited?;
         }
+        Ok(())
+    }
+
+    /// Waits until the workloads are ready and their ports are open. A port that stays closed fails nothing.
+    async fn await_backends(&mut self, plan: &Plan, workloads: &[&Object], targets: &[Target<'_>]) -> Result<()> {
+        self.verifier.wait(&self.objects, plan, targets).await?;
+        let deadline = Instant::now() + MAX_CLOSED.min(self.cx.timeout());
         for &workload in workloads {
-            if !self.has_probe(workload) {
-                self.await_port(plan, workload).await;
+            let Some(port) = served_port(plan, workload).filter(|_| !self.has_network_probe(workload)) else {
+                continue;
+            };
+            let mut is_reported = false;
+            while Instant::now() < deadline && self.is_closed(workload, port).await {
+                if !std::mem::replace(&mut is_reported, true) {
+                    self.cx.line(&format!("{}: waiting for port {port} to open", workload.title));
+                }
+                self.verifier.refresh(POLL_INTERVAL).await;
+                // Without a probe, a server that crashes is ready for a moment.
+                self.verifier.wait(&self.objects, plan, targets).await?;
             }
         }
         Ok(())
     }
 
-    /// Without a probe, a Pod is ready while its server still initializes. A port that stays closed fails nothing.
-    async fn await_port(&mut self, plan: &Plan, workload: &Object) {
-        let Some(port) = served_port(plan, workload) else { return };
+    /// A command such as `pg_isready` also passes for the temporary server that initializes the data, which listens
+    /// only on a Unix socket.
+    fn has_network_probe(&self, workload: &Object) -> bool {
+        let containers = workload.workload().spec().template().spec().containers();
+        self.has_probe(workload) && containers.iter().all(|it| !it.readiness_probe().exec().is_set())
+    }
+
+    /// Whether a Pod of the workload certainly refuses connections to the port.
+    async fn is_closed(&mut self, workload: &Object, port: i64) -> bool {
         let selector = label_selector(Deployment::of(&workload.body).spec().selector());
         let path = with_query(&collection("v1", Some(&workload.key.namespace), "pods"), "labelSelector", &selector);
         let pods = self.objects.cluster.objects().list(&path).await.unwrap_or_default();
-        let Some(pod) = pods.iter().find(|pod| !metadata(pod).is_terminating()) else { return };
-        let request =
-            PortRequest { pod: diagnose::Key::new("Pod", &workload.key.namespace, metadata(pod).name()), port };
-        let (deadline, mut is_reported) = (Instant::now() + MAX_CLOSED.min(self.cx.timeout()), false);
-        while diagnose_fetch::is_port_open(self.cx.client, &request).await == Some(false) && Instant::now() < deadline {
-            if !std::mem::replace(&mut is_reported, true) {
-                self.cx.line(&format!("{}: waiting for port {port} to open", workload.title));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
+        let Some(pod) = pods.iter().find(|pod| !metadata(pod).is_terminating()) else { return false };
+        let pod = diagnose::Key::new("Pod", &workload.key.namespace, metadata(pod).name());
+        diagnose_fetch::is_port_open(self.cx.client, &PortRequest { pod, port }).await == Some(false)
     }
 
     async fn add_entries(&mut self, plan: &Plan, object: &Object, resource: &Resource, patch: &Value) -> Result<Value> {
