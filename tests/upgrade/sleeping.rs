@@ -51,7 +51,11 @@ fn a_sleeping_app_an_image_copy_a_compose_app_and_a_backup_open() {
     let restored = disk.sh(&format!("cox volume restore -n shop busy {BACKUP} 2>&1")).unwrap();
     assert!(restored.contains("changed while being copied"), "{restored}");
 
-    // The App was stored with `spec.defaults: v0.4`, so it needs no restart.
+    // The App was stored with `spec.defaults: v0.4`, so it needs no restart. Strict validation must not see the field.
+    wait_for_output(&disk, "cox get app notes -o 'jsonpath=<{.spec.defaults}>'", "<>");
+    let edit =
+        "{apiVersion: delivery.coxswain.io/v1, kind: App, metadata: {name: notes}, spec: {deletionPolicy: Orphan}}";
+    disk.sh(&format!("echo '{edit}' | cox apply --server-side --field-manager edit -f -")).unwrap();
     let [recorded, current] = redeploy_compose_app(&disk);
     assert!(recorded.contains("NetworkPolicy "), "{recorded}");
     assert_eq!(current, recorded);
