@@ -18,12 +18,24 @@ pub struct Examined {
     pub healths: Vec<AppHealth>,
     /// Why the health of an App is unknown. Empty if none is.
     pub notes: Vec<String>,
+    /// An App seems healthy, but none of its objects was seen.
+    has_unseen: bool,
 }
 
 /// Reads the objects in one namespace, or in all, once for all `apps`. It never fails: their health is then unknown.
 /// A user who may not list Pods in all namespaces gets those of `fallback`.
 pub async fn examine(client: &kube::Client, apps: &[Value], namespace: Option<&str>, fallback: &str) -> Examined {
-    let unknown = |why: String| Examined { healths: vec![AppHealth::default(); apps.len()], notes: vec![why] };
+    let examined = Box::pin(examine_in(client, apps, namespace, fallback)).await;
+    // An App may deploy to another namespace than its own.
+    if examined.has_unseen && namespace.is_some() {
+        return Box::pin(examine_in(client, apps, None, fallback)).await;
+    }
+    examined
+}
+
+async fn examine_in(client: &kube::Client, apps: &[Value], namespace: Option<&str>, fallback: &str) -> Examined {
+    let unknown =
+        |why: String| Examined { healths: vec![AppHealth::default(); apps.len()], notes: vec![why], has_unseen: false };
     let mut snapshot = match timeout(TIMEOUT, Box::pin(diagnose_fetch::snapshot(client, namespace, fallback))).await {
         Ok(Ok(snapshot)) => snapshot,
         Ok(Err(error)) => return unknown(format!("cannot read the objects: {error}")),
@@ -44,5 +56,9 @@ pub async fn examine(client: &kube::Client, apps: &[Value], namespace: Option<&s
     let healths: Vec<AppHealth> = keys.iter().map(|key| verdicts.app_health(key)).collect();
     let has_unknown = healths.iter().any(|health| health.state == AppState::Unknown);
     let notes = snapshot.notes.iter().chain(world.notes()).filter(|_| has_unknown).cloned().collect();
-    Examined { healths, notes }
+    let is_unseen = |(key, health): (&Key, &AppHealth)| {
+        health.state == AppState::Healthy && verdicts.engine().deployed_by(key).is_empty()
+    };
+    let has_unseen = keys.iter().zip(&healths).any(is_unseen);
+    Examined { healths, notes, has_unseen }
 }

@@ -1,6 +1,6 @@
 //! An App's health in a word and a line, as `cox app` and the dashboard list it. No IO.
 
-use diagnose::{Cause, Health, Idle, Key};
+use diagnose::{Cause, Health, Idle, Key, ROUTES};
 
 use crate::verdict::{Verdict, Verdicts};
 
@@ -50,10 +50,32 @@ impl Verdicts<'_> {
             (Verdict::Unknown, _) => AppState::Unknown,
             (_, Some(Idle::Asleep)) => AppState::Asleep,
             (_, Some(Idle::Stopped)) => AppState::Stopped,
-            (_, None) => AppState::Healthy,
+            (_, None) => return self.health_of_routes(app),
         };
         let problem = chain.causes.iter().find(|cause| cause.object != *app && cause.health.is_problem());
         AppHealth { state, problem: problem.map(Cause::summary) }
+    }
+
+    /// A workload without replicas has no problem. But if a route leads to it, the site is down while its database runs.
+    fn health_of_routes(&self, app: &Key) -> AppHealth {
+        let engine = self.engine();
+        let is_route = |key: &&Key| key.kind == "Ingress" || ROUTES.contains(&key.kind.as_str());
+        let routes = engine.deployed_by(app).into_iter().filter(is_route);
+        let services: Vec<Key> = routes.flat_map(|route| engine.links(route)).collect();
+        let stopped_backend = |service: &Key| {
+            let backends = engine.links(service);
+            if !engine.pods_of(service).is_empty() || backends.iter().any(|backend| engine.is_asleep(backend)) {
+                return None;
+            }
+            backends.iter().filter_map(|backend| engine.explain(backend)).find(|it| it.health == Health::Notice)
+        };
+        let stopped: Vec<Cause> = services.iter().filter_map(stopped_backend).collect();
+        let state = match stopped.len() {
+            0 => AppState::Healthy,
+            count if count == services.len() => AppState::Stopped,
+            _ => AppState::Degraded,
+        };
+        AppHealth { state, problem: stopped.first().map(|cause| cause.text.clone()) }
     }
 }
 
@@ -78,7 +100,11 @@ mod tests {
         let app = json!({"spec": {"suspend": is_suspended}, "status": status});
         for (kind, mut value) in objects.iter().cloned().chain([(APP, app)]).filter(|(kind, _)| *kind != hidden) {
             let labels = json!({"delivery.coxswain.io/name": "shop", "delivery.coxswain.io/namespace": "team"});
+            let own = value["metadata"].take();
             value["metadata"] = json!({"namespace": "team", "name": "shop", "generation": 1, "labels": labels});
+            for (field, own) in own.as_object().into_iter().flatten() {
+                value["metadata"][field] = own.clone();
+            }
             world.apply(Change::Upsert(Arc::new(Object::new(kind, value))));
         }
         world.observe(Observations { time: NOW, is_supported: true, ..Observations::default() });
@@ -111,5 +137,25 @@ mod tests {
                 assert_eq!(found.problem.is_some(), expected == AppState::Broken, "{found:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_site_without_replicas_is_not_healthy_because_its_database_runs() {
+        let template = json!({"metadata": {"labels": {"app": "web"}}});
+        let web = ("Deployment", json!({"spec": {"replicas": 0, "template": template}}));
+        let database = ("StatefulSet", json!({"metadata": {"name": "db", "uid": "db"}, "spec": {"replicas": 1}}));
+        let owner =
+            json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "db", "controller": true});
+        let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+        let pod =
+            ("Pod", json!({"metadata": {"ownerReferences": [owner]}, "spec": {"nodeName": "a"}, "status": status}));
+        let service = ("Service", json!({"spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}}));
+        let backend = json!({"service": {"name": "shop", "port": {"number": 80}}});
+        let address = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
+        let route = ("Ingress", json!({"spec": {"defaultBackend": backend}, "status": address}));
+        let objects = [web, database, pod, service, route];
+        assert_eq!(health(&objects[..4], false, ""), AppHealth { state: AppState::Healthy, problem: None });
+        let problem = Some("Deployment team/shop is scaled to 0".to_owned());
+        assert_eq!(health(&objects, false, ""), AppHealth { state: AppState::Stopped, problem });
     }
 }
