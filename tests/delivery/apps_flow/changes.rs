@@ -136,4 +136,13 @@ fn the_list_follows_the_apps_health(site: &Site) {
     cox("scale deployment/web --replicas=1");
     assert_has(&wait("app list", "broken"), &["Deployment web: 0 of 1 Pod is ready"]);
     assert_has(&cox("app status shop"), &["health: broken: Deployment web", "cox why app/shop"]);
+
+    // An App whose only object is in another namespace.
+    let far = serde_json::json!({"apiVersion": cox("get app shop -o jsonpath={.apiVersion}").trim(), "kind": "App",
+        "metadata": {"name": "far"}, "spec": {"url": "http://127.0.0.1:1/far.git", "suspend": true}});
+    std::fs::write(site.file("far.json"), far.to_string()).unwrap();
+    cox(&format!("create -f {}", site.file("far.json")));
+    cox("create deployment far -n kube-public --image=none --replicas=0");
+    cox("label deployment far -n kube-public delivery.coxswain.io/name=far delivery.coxswain.io/namespace=default");
+    wait("app list", "stopped");
 }

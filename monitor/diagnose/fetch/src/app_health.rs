@@ -142,8 +142,10 @@ mod tests {
     #[test]
     fn a_site_without_replicas_is_not_healthy_because_its_database_runs() {
         let template = json!({"metadata": {"labels": {"app": "web"}}});
-        let web = ("Deployment", json!({"spec": {"replicas": 0, "template": template}}));
-        let database = ("StatefulSet", json!({"metadata": {"name": "db", "uid": "db"}, "spec": {"replicas": 1}}));
+        let seen = json!({"observedGeneration": 1});
+        let web = ("Deployment", json!({"spec": {"replicas": 0, "template": template}, "status": seen}));
+        let database =
+            ("StatefulSet", json!({"metadata": {"name": "db", "uid": "db"}, "spec": {"replicas": 1}, "status": seen}));
         let owner =
             json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "db", "controller": true});
         let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
