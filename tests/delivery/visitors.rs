@@ -45,7 +45,8 @@ spec:
       - name: site
         image: shell:dev
         readinessProbe: {{httpGet: {{port: 8080, path: /ready}}, periodSeconds: 1, timeoutSeconds: 30}}
-        command: [sh, -c, 'mkdir -p /tmp/cgi-bin && cd /tmp && touch ready && echo "$PAGE" > cgi-bin/page && chmod +x cgi-bin/page && exec httpd -f -p 8080']
+        command: [sh, -c, 'mkdir -p /tmp/cgi-bin && cd /tmp && touch ready && echo "$PAGE" > cgi-bin/page &&
+          chmod +x cgi-bin/page && exec httpd -f -p 8080']
         env:
         - name: PAGE
           value: |

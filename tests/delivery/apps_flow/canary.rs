@@ -1,4 +1,4 @@
-//! One replica first, for an App on three servers: releases that are worse in several ways, an outage, and a lost leader.
+//! One replica first, for an App on three servers: several kinds of bad release, an outage, and a lost leader.
 
 use std::net::SocketAddr;
 use std::time::Instant;

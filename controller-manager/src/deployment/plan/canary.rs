@@ -39,7 +39,7 @@ impl Planner {
             && self.others(self.new).all(|set| mark(set) != Some(id))
     }
 
-    /// Removes the marks that no longer apply. A failed canary keeps its own while it has a Pod, which may get requests.
+    /// Removes the marks that no longer apply. A failed canary keeps its own while its Pod may get requests.
     pub(super) fn review_canaries(&mut self, is_canary: bool) {
         for index in 0..self.sets.len() {
             let (set, is_new) = (&self.sets[index], Some(index) == self.new);

@@ -56,7 +56,7 @@ impl Verdicts<'_> {
         AppHealth { state, problem: problem.map(Cause::summary) }
     }
 
-    /// A workload without replicas has no problem. But if a route leads to it, the site is down while its database runs.
+    /// A workload without replicas has no problem. But if a route leads to it, the site is down.
     fn health_of_routes(&self, app: &Key) -> AppHealth {
         let engine = self.engine();
         let is_route = |key: &&Key| key.kind == "Ingress" || ROUTES.contains(&key.kind.as_str());
