@@ -98,7 +98,7 @@ pub(super) async fn silence(args: &Args) -> Result<()> {
     let alerts = monitor_alerts::overview(&session.client).await?.alerts;
     let covered: Vec<&AlertView> = alerts.iter().filter(|it| target.covers(&it.object, &it.fingerprint)).collect();
     let span = util::duration::display(duration);
-    // Whoever names a failing object means the failure that they know of, and must still hear of the next one.
+    // A user who names a failing object means its current failure. A later one must still be sent.
     let names_one_object = matches!(&target, Target::Object(object) if object.kind != "Namespace");
     if names_one_object && !args.on("all") && !covered.is_empty() {
         for alert in covered {
